@@ -20,9 +20,9 @@ import trio
 
 from swarmlet.agent.images import UnpackedImage
 from swarmlet.agent.worker import Worker
-from swarmlet.api.http.serving import Respond
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.daemon.swarmnetworks import SwarmNetworks
+from swarmlet.http.serving import Respond
 from swarmlet.images.config import ImageConfig
 from swarmlet.runtime.failures import NoSuchContainer
 from swarmlet.runtime.logs.entries import Entries

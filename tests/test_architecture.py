@@ -38,13 +38,15 @@ MAY_IMPORT = {
     "engine": "overlay network model runtime images docker",
     "agent": "engine network overlay cluster model transport runtime images docker",
     "build": "engine images runtime model grpc docker",
-    "api": "manager agent engine network build images runtime cluster model transport grpc docker",
-    "stack": "api.convert addons.ingress cli.parsing model docker",
-    "addons": "api cli.parsing images model grpc docker",
-    "setup": "overlay engine network runtime api.client",
-    "cli": "stack addons setup daemon api.client api.plainhttp api.convert build.patterns images "
-    "model docker",
-    "daemon": "raft overlay api agent engine network "
+    "http": "model docker",
+    "client": "http",
+    "api": "http manager agent engine network build images runtime cluster model transport grpc "
+    "docker",
+    "stack": "api.convert addons.ingress client model docker",
+    "addons": "client http images model grpc docker",
+    "setup": "overlay engine network runtime client",
+    "cli": "stack addons setup daemon client api.convert build.patterns images model docker",
+    "daemon": "raft overlay api http agent engine network "
     "manager build images runtime cluster transport identity swim "
     "model docker",
 }

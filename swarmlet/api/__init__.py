@@ -12,7 +12,6 @@ The life of a call
     convert/      Docker's JSON to our records and back               (pure)
 
     backend.py    what the API needs of the daemon: Protocols, with backend.py and raftstate.py
-    client.py     the command line's end of the socket, over plainhttp.py
 
     server.py joins them: make_router(node), then serve_unix(path, router.respond) for clients
     and serve_peer(peers, stream, router.respond, Peer(node, role)) for other nodes' streams.

@@ -6,9 +6,9 @@ from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers import attach, execs, files, lifecycle, portforward, queries, usage
 from swarmlet.api.host import build, disk, images, netcheck, networks, registries, system, volumes
 from swarmlet.api.http.call import Route
-from swarmlet.api.http.listeners import client_context, serve_tcp, serve_unix
 from swarmlet.api.http.router import Router
-from swarmlet.api.http.serving import serve_stream
+from swarmlet.http.listeners import client_context, serve_tcp, serve_unix
+from swarmlet.http.serving import serve_stream
 
 __all__ = [
     "EARLY_ROUTES",

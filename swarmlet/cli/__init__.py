@@ -10,7 +10,6 @@ The life of a command
     app.py       the App that holds the client, and the boundary that turns every error into one
                  line: exit 2 for usage, 1 for the rest
     run.py   what run, create and exec do
-    parsing.py   what users write in flags, as JSON of the API                        (pure)
     output.py    tables, --format, -q; swarmlet/docker/template.py has Go's templates
     convergence.py  when a service has converged, and the lines that tell                  (pure)
     watch.py  polls and draws, redrawn on a terminal, plain lines in a pipe

@@ -13,9 +13,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:  # typing takes 3 ms to load
     from collections.abc import Callable
 
-    from swarmlet.api.client import Client
+    from swarmlet.client.sync import Client
 
-#: The same as swarmlet.api.client.DEFAULT_HOST, which is not imported for `--help`.
+#: The same as swarmlet.client.sync.DEFAULT_HOST, which is not imported for `--help`.
 DEFAULT_HOST = "unix:///run/swarmlet/swarmlet.sock"
 #: What `run` and `exec` exit with when there is no command in a container to say anything.
 RUN_FAILED = 125
@@ -46,7 +46,7 @@ class App:
     @property
     def client(self) -> Client:
         if self._client is None:
-            from swarmlet.api.client import Client
+            from swarmlet.client.sync import Client
 
             self._client = Client(self.host, warn=self._warn)
         return self._client
@@ -111,7 +111,7 @@ def misused(path: str, text: str) -> int:
 
 def _reason_of(exc: Exception) -> str:
     """What to tell the user of *exc*; "" if it is a bug."""
-    module = sys.modules.get("swarmlet.api.client")  # without a call it was never imported
+    module = sys.modules.get("swarmlet.client.sync")  # without a call it was never imported
     if module is not None and isinstance(exc, module.ClientError):
         return str(exc)
     if isinstance(exc, OSError) and exc.errno in OF_DISKS:

@@ -7,9 +7,9 @@ import os
 import sys
 from contextlib import ExitStack, contextmanager
 
-from swarmlet.api.plainhttp import PIECE_BYTES
 from swarmlet.cli.app import App, Failure
 from swarmlet.cli.terminal import Meter
+from swarmlet.client.plainhttp import PIECE_BYTES
 from swarmlet.util.plainjson import loads
 
 TYPE_CHECKING = False

@@ -192,7 +192,7 @@ def told_size(resize: Callable[[int, int], Any]) -> Iterator[None]:
 @contextmanager
 def proxied_signals(send: Callable[[str], Any], container: str) -> Iterator[None]:
     """Signals to this process go to the container's. Raises Failure at the last of ENDINGS_MAX."""
-    from swarmlet.api.client import ClientError
+    from swarmlet.client.sync import ClientError
 
     endings = 0
 

@@ -35,8 +35,8 @@ from swarmlet.cli.declare import (
     refused_flag,
     refused_option,
 )
-from swarmlet.cli.parsing import parse_extra_host, parse_pairs, parse_ulimit
 from swarmlet.cli.terminal import can_redraw
+from swarmlet.docker.parsing import parse_extra_host, parse_pairs, parse_ulimit
 from swarmlet.docker.units import NO, parse_size
 from swarmlet.util.numerals import SHORT_ID
 

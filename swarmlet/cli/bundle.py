@@ -14,11 +14,11 @@ import zipfile
 from importlib.metadata import Distribution, distributions
 from pathlib import Path
 
-from swarmlet.api.client import Refused
-from swarmlet.api.plainhttp import PIECE_BYTES
 from swarmlet.cli import archives
 from swarmlet.cli.app import App, Failure, Misuse, emit
 from swarmlet.cli.declare import argument, command, option, pass_app
+from swarmlet.client.plainhttp import PIECE_BYTES
+from swarmlet.client.sync import Refused
 from swarmlet.stack.sidecars import all_containers
 
 TYPE_CHECKING = False

@@ -102,7 +102,7 @@ def listed(texts: Iterable[str]) -> tuple[str, ...]:
 
 def for_each(names: tuple[str, ...], act: Callable[[str], None]) -> None:
     """Act on every name, also after one has failed. Raises Failure if any has."""
-    from swarmlet.api.client import ClientError
+    from swarmlet.client.sync import ClientError
 
     failed: list[str] = []
     for name in names:
@@ -165,7 +165,7 @@ def change(app: App, path: str, send: Callable[[Any], None], document: Any = Non
 
     Flags say what is to differ, so if another client came first they apply to what that has left.
     """
-    from swarmlet.api.client import Refused  # not for --help and completion
+    from swarmlet.client.sync import Refused  # not for --help and completion
 
     tries = 1
     while True:

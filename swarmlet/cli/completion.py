@@ -197,7 +197,7 @@ def _listed(path: str, what: str) -> Callable[[Any], Iterable[tuple[str, str]]]:
 
 def _services(client: Any) -> Iterable[tuple[str, str]]:
     """None on a node that is in no swarm, beside whose containers they are asked for."""
-    from swarmlet.api.client import ClientError
+    from swarmlet.client.sync import ClientError
 
     try:
         return list(_listed("/services", "service")(client))

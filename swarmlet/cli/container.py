@@ -165,9 +165,9 @@ def logs(
 
     swarmlet logs --follow --tail 20 web
     """
-    from swarmlet.api.client import Refused
     from swarmlet.cli.logstream import print_log
     from swarmlet.cli.service_logs import show_logs
+    from swarmlet.client.sync import Refused
 
     asked: dict[str, Any] = {"follow": follow, "tail": tail, "timestamps": timestamps, "part": part}
     asked |= {"since": since, "until": until}
@@ -215,7 +215,7 @@ def moment(text: str) -> str | None:
     """
     if text in ("", "0"):
         return text or None
-    from swarmlet.cli.parsing import NANOSECONDS, parse_duration
+    from swarmlet.docker.parsing import NANOSECONDS, parse_duration
 
     try:
         ago = parse_duration(text.removeprefix("-")) / NANOSECONDS

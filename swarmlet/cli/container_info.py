@@ -86,7 +86,7 @@ def inspect(app: App, names: tuple[str, ...], format_: str, size: bool, kind: st
 
 
 def _find(app: App, name: str, kind: str | None, size: bool) -> Any:
-    from swarmlet.api.client import Refused
+    from swarmlet.client.sync import Refused
 
     for each, path in PLACES:
         if kind not in (None, each):

@@ -20,7 +20,7 @@ from swarmlet.cli.flags import (
     last_of_each,
     put,
 )
-from swarmlet.cli.parsing import (
+from swarmlet.docker.parsing import (
     complete_variable,
     parse_bandwidth,
     parse_binding,

@@ -82,7 +82,7 @@ def _stat(app: App, container: str, path: str) -> dict[str, Any]:
 def _copy_out(
     app: App, container: str, path: str, target: str, follow: bool, keep_owners: bool
 ) -> int:
-    from swarmlet.api.client import Refused
+    from swarmlet.client.sync import Refused
 
     if not path:
         raise Misuse(f"{container}: names no path; write {container}:/etc, for example")
@@ -146,7 +146,7 @@ def _copy_in(
 
 def _where_into(app: App, container: str, path: str, source: str, follow: bool) -> tuple[str, str]:
     """The container's folder to put the archive in, and the name that it begins with."""
-    from swarmlet.api.client import Refused
+    from swarmlet.client.sync import Refused
 
     is_folder = os.path.isdir(source) and (follow or not os.path.islink(source))
     content_alone = os.path.basename(source.rstrip("/")) == "."

@@ -10,7 +10,6 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure, emit, progress
 from swarmlet.cli.common import for_each
 from swarmlet.cli.declare import Choice, Option, add_options
@@ -33,6 +32,7 @@ from swarmlet.cli.stackplan import (
 )
 from swarmlet.cli.stackvolumes import with_existing_volumes
 from swarmlet.cli.watch import Watcher
+from swarmlet.client.sync import Refused
 from swarmlet.docker.wellknown import is_api_socket
 from swarmlet.fields.errors import SpecError
 from swarmlet.stack.compose.translate import Stack, in_order

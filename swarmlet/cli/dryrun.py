@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from swarmlet.addons.ingress.certificates import read_hosts
-from swarmlet.api.client import Refused
 from swarmlet.cli.app import App
 from swarmlet.cli.stackplan import CREATE, UPDATE, Change
+from swarmlet.client.sync import Refused
 from swarmlet.model import CERTIFICATE
 from swarmlet.stack.compose.translate import Stack
 

@@ -7,7 +7,7 @@ another meaning, is in container_options.py and service_options.py. Docker's nam
 from __future__ import annotations
 
 from swarmlet.cli.declare import Between, Choice, Parsed
-from swarmlet.cli.parsing import (
+from swarmlet.docker.parsing import (
     parse_duration,
     parse_host,
     parse_mount,

@@ -9,7 +9,7 @@ from swarmlet.cli.app import App, Failure, emit
 from swarmlet.cli.common import for_each, format_option, quiet_option, read_password
 from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import show
-from swarmlet.cli.parsing import parse_duration, parse_pair
+from swarmlet.docker.parsing import parse_duration, parse_pair
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -373,7 +373,7 @@ def rm(
 
     swarmlet image rm nginx:1.26
     """
-    from swarmlet.api.client import Refused
+    from swarmlet.client.sync import Refused
 
     def remove(name: str) -> None:
         path = f"/images/{name}"

@@ -15,7 +15,7 @@ from swarmlet.cli.declare import (
     option,
     pass_app,
 )
-from swarmlet.cli.parsing import parse_restart
+from swarmlet.docker.parsing import parse_restart
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -151,7 +151,7 @@ def rm(app: App, containers: tuple[str, ...], force: bool, volumes: bool, link: 
 
     swarmlet rm --force web
     """
-    from swarmlet.api.client import Refused
+    from swarmlet.client.sync import Refused
 
     def act(name: str) -> None:
         flags = {"force": force or None, "v": volumes or None, "link": link or None}

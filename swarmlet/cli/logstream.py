@@ -7,7 +7,7 @@ import time
 from itertools import compress, groupby, repeat
 from operator import itemgetter
 
-from swarmlet.api.client import Client, ClientError, Refused, Unreachable
+from swarmlet.client.sync import Client, ClientError, Refused, Unreachable
 from swarmlet.docker.multiplexing import (
     CONTAINER,
     LEFT_OUT,

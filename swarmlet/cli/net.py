@@ -69,7 +69,7 @@ def _check_nodes(app: App, network: str | None) -> Any:
     """
     from contextlib import suppress
 
-    from swarmlet.api.client import Refused
+    from swarmlet.client.sync import Refused
 
     attached: set[str] = set()
     unsure = []
@@ -111,7 +111,7 @@ def _check_by_ipv6(app: App, nodes: list[tuple[str, str, str]]) -> Any:
     A host's own connections do not meet its firewall as clients do. *nodes* are address, id and
     name; in that order most have a neighbour on their LAN.
     """
-    from swarmlet.api.client import Refused
+    from swarmlet.client.sync import Refused
 
     pairs = list(zip(nodes, [*nodes[1:], nodes[0]], strict=True))
     answers = _ask_each(app, "check", {id_: {"ipv6": to[0]} for (_, id_, _), to in pairs})
@@ -180,7 +180,7 @@ def _ask_nodes(app: App, what: str, **query: Any) -> Any:
     if not info["Swarm"].get("ControlAvailable"):
         yield info["Name"], app.client.get(f"/swarmlet/net/{what}", **query)
         return
-    from swarmlet.api.client import Refused
+    from swarmlet.client.sync import Refused
 
     nodes = app.client.get("/nodes")
     # To a new leader all are unknown, and one that has lost the leader may have most to tell.

@@ -24,7 +24,7 @@ from swarmlet.cli.declare import (
     pass_app,
 )
 from swarmlet.cli.output import by_name, inspect_each, label_fields, short_id, show
-from swarmlet.cli.parsing import parse_driver_options, parse_pair
+from swarmlet.docker.parsing import parse_driver_options, parse_pair
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -264,7 +264,7 @@ def rm(app: App, networks: tuple[str, ...], force: bool) -> None:
 
     swarmlet network rm shop
     """
-    from swarmlet.api.client import Refused
+    from swarmlet.client.sync import Refused
 
     def remove(name: str) -> None:
         try:

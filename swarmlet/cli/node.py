@@ -16,7 +16,7 @@ from swarmlet.cli.common import (
 )
 from swarmlet.cli.declare import Choice, Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import facts, human_memory, inspect_each, show
-from swarmlet.cli.parsing import parse_pair
+from swarmlet.docker.parsing import parse_pair
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

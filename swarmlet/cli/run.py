@@ -121,7 +121,7 @@ def _make(
     app: App, image: str, command: tuple[str, ...], options: Mapping[str, Any]
 ) -> tuple[str, dict[str, Any]]:
     """Make a container, of an image that is pulled if it must be; return its id and its body."""
-    from swarmlet.api.client import ClientError
+    from swarmlet.client.sync import ClientError
 
     if image.endswith(".wasm"):
         from swarmlet.cli.wasm import image_of
@@ -151,7 +151,7 @@ def create_container(
 
 def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, Any]) -> Any:
     """Raises Failure, ClientError."""
-    from swarmlet.api.client import Refused
+    from swarmlet.client.sync import Refused
 
     query = {"name": options["name"], "platform": options["platform"], "strict": "1"}
     if options["pull"] == "always":
@@ -170,7 +170,7 @@ def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, An
 
 def start_container(app: App, id_: str) -> None:
     """Raises Failure with a shell's exit code."""
-    from swarmlet.api.client import ClientError
+    from swarmlet.client.sync import ClientError
 
     try:
         app.client.post(f"/containers/{id_}/start")
@@ -248,7 +248,7 @@ class Follower:
 
 def _exit_code(pieces: Iterator[bytes]) -> int:
     """What the answer to `wait` says at its end."""
-    from swarmlet.api.client import ClientError
+    from swarmlet.client.sync import ClientError
 
     try:
         return int(loads(b"".join(pieces))["StatusCode"])

@@ -28,7 +28,7 @@ from swarmlet.cli.declare import (
     refused_option,
 )
 from swarmlet.cli.output import ago, by_name, facts, inspect_each, label_fields, parse_time, show
-from swarmlet.cli.parsing import parse_pair
+from swarmlet.docker.parsing import parse_pair
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

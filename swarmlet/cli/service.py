@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure, Misuse, progress
 from swarmlet.cli.common import change, for_each, refused
 from swarmlet.cli.declare import Between, argument, command, option, pass_app
@@ -27,6 +26,7 @@ from swarmlet.cli.service_options import (
     read_env_files,
     scalar_options,
 )
+from swarmlet.client.sync import Refused
 from swarmlet.util.numerals import is_number
 
 TYPE_CHECKING = False
@@ -410,8 +410,8 @@ def rm(app: App, services: tuple[str, ...], detach: bool, quiet: bool) -> None:
 
     swarmlet service rm web
     """
-    from swarmlet.api.client import ClientError
     from swarmlet.cli.watch import watch_removal
+    from swarmlet.client.sync import ClientError
 
     removed: dict[str, str] = {}
     failed: list[str] = []

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from functools import cache
 
-from swarmlet.api.client import Refused
 from swarmlet.cli.app import App
 from swarmlet.cli.container import moment
 from swarmlet.cli.declare import Option, add_options, argument, command, pass_app
 from swarmlet.cli.logstream import print_log
 from swarmlet.cli.tasks import place_of
+from swarmlet.client.sync import Refused
 from swarmlet.docker.multiplexing import CONTAINER, PREFIX, read_details
 from swarmlet.util.numerals import SHORT_ID
 

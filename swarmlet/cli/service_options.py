@@ -16,7 +16,7 @@ from swarmlet.cli import flags as entries
 from swarmlet.cli.app import Misuse
 from swarmlet.cli.declare import Between, Choice, Parsed, option
 from swarmlet.cli.flags import COUNT, DURATION, SHARED, SIZE, before_equals, find, itself, put
-from swarmlet.cli.parsing import (
+from swarmlet.docker.parsing import (
     complete_variable,
     device_text,
     parse_bandwidth,

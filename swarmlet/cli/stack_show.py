@@ -6,7 +6,6 @@ import threading
 from collections import Counter
 from contextlib import suppress
 
-from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure, emit, progress
 from swarmlet.cli.common import (
     filter_option,
@@ -20,6 +19,7 @@ from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.output import by_name, show
 from swarmlet.cli.service_logs import log_options, show_logs
 from swarmlet.cli.service_show import PS_COLUMNS, service_row, show_services, task_rows, tasks_of
+from swarmlet.client.sync import Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -7,7 +7,6 @@ import sys
 import time
 from contextlib import suppress
 
-from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure, Misuse, complain, emit
 from swarmlet.cli.common import change_swarm, for_each, format_option, prompt, quiet_option
 from swarmlet.cli.declare import (
@@ -21,8 +20,9 @@ from swarmlet.cli.declare import (
     refused_option,
 )
 from swarmlet.cli.output import label_fields, parse_time, show
-from swarmlet.cli.parsing import parse_duration, parse_pair
 from swarmlet.cli.terminal import Meter
+from swarmlet.client.sync import Refused
+from swarmlet.docker.parsing import parse_duration, parse_pair
 from swarmlet.docker.units import human_age
 
 TYPE_CHECKING = False

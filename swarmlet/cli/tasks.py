@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure
+from swarmlet.client.sync import Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from swarmlet.cli.declare import (
     refused_option,
 )
 from swarmlet.cli.output import by_name, inspect_each, label_fields, show
-from swarmlet.cli.parsing import parse_pairs
+from swarmlet.docker.parsing import parse_pairs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

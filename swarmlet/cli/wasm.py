@@ -39,7 +39,7 @@ def image_of(app: App, text: str) -> str:
 
 
 def _has(app: App, image: str) -> bool:
-    from swarmlet.api.client import Refused
+    from swarmlet.client.sync import Refused
 
     try:
         app.client.get(f"/images/{image}/json")

@@ -9,7 +9,6 @@ import time
 from contextlib import AbstractContextManager, suppress
 from itertools import islice
 
-from swarmlet.api.client import Client, ClientError, Refused, Unreachable
 from swarmlet.cli.app import Failure
 from swarmlet.cli.convergence import (
     Convergence,
@@ -22,6 +21,7 @@ from swarmlet.cli.convergence import (
 )
 from swarmlet.cli.tasks import FILTER_IDS_MAX
 from swarmlet.cli.terminal import can_redraw
+from swarmlet.client.sync import Client, ClientError, Refused, Unreachable
 from swarmlet.docker.stalewarning import read_doubt
 
 TYPE_CHECKING = False

@@ -10,10 +10,10 @@ from typing import Any
 
 import trio
 
-from swarmlet.api.http.upstream import Broken, fetch
 from swarmlet.cluster.state import Draft, by_service
 from swarmlet.cluster.store import ChangeConflict, NotLeader, OutcomeUnknown
 from swarmlet.engine.taskids import task_of
+from swarmlet.http.upstream import Broken, fetch
 from swarmlet.manager.autoscaling import Calm, Usage, needed
 from swarmlet.manager.changes import put_size
 from swarmlet.manager.errors import ControlError

@@ -20,7 +20,7 @@ import trio
 from overlay.savedsettings import SavedSettings
 from swarmlet import VERSION
 from swarmlet.api.backend import InitRequest, JoinRequest, LocalState, LocalStatus
-from swarmlet.api.http.listeners import clear_way, open_to_group, serve_local, unix_listener
+from swarmlet.http.listeners import clear_way, open_to_group, serve_local, unix_listener
 from swarmlet.api.server import client_context, make_router, serve_tcp
 from swarmlet.daemon import hostshutdown
 from swarmlet.daemon.config import Settings, address_alone, parse_address, was_in_cluster

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.api.http.exchange import ApiError
+from swarmlet.http.exchange import ApiError
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.daemon.registry import NodeRegistry

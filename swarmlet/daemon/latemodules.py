@@ -27,9 +27,7 @@ from typing import NamedTuple, Protocol
 #: Where late modules are, and what there belongs to other programs.
 PACKAGES = ("raft", "overlay", "swarmlet")
 NOT_OURS = (
-    "swarmlet.api.client",
-    "swarmlet.api.asyncclient",
-    "swarmlet.api.plainhttp",
+    "swarmlet.client",
     "swarmlet.cli",
     "swarmlet.addons.cri",
     "swarmlet.addons.functions",

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import urlencode
 
-from swarmlet.api.http.exchange import (
+from swarmlet.http.exchange import (
     ApiError,
     Body,
     Query,
@@ -16,7 +16,7 @@ from swarmlet.api.http.exchange import (
     Streamed,
     gathered,
 )
-from swarmlet.api.http.serving import Respond
+from swarmlet.http.serving import Respond
 
 
 async def ask(

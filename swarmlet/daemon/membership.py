@@ -26,7 +26,6 @@ from swarmlet.api.backend import (
     LocalStatus,
     ManagerAddress,
 )
-from swarmlet.api.http.serving import Respond
 from swarmlet.cluster.assignment import ADVICE_FOR_AHEAD
 from swarmlet.cluster.state import SCHEMA
 from swarmlet.daemon import clonednode
@@ -45,6 +44,7 @@ from swarmlet.daemon.removal import removed_text
 from swarmlet.daemon.taskcontainers import TaskContainers
 from swarmlet.engine.overrides import Overrides
 from swarmlet.engine.volumes.store import Volumes
+from swarmlet.http.serving import Respond
 from swarmlet.identity import (
     Credentials,
     DamagedIdentity,

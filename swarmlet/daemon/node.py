@@ -21,10 +21,6 @@ import trio
 from swarmlet import VERSION
 from swarmlet.agent.agent import Agent
 from swarmlet.agent.images import serve_blobs
-from swarmlet.api.http.connections import Clients
-from swarmlet.api.http.exchange import Peer as ApiPeer
-from swarmlet.api.http.listeners import serve_peer
-from swarmlet.api.http.serving import Respond
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import BlobRequest, ManagerView, Twin, Welcome
 from swarmlet.cluster.state import SCHEMA, ClusterState
@@ -42,6 +38,10 @@ from swarmlet.daemon.roots import RootFollower
 from swarmlet.daemon.splitbrain import SplitBrainDetector, ask_epoch, is_promoted_again
 from swarmlet.engine.overrides import Overrides
 from swarmlet.engine.volumes.store import Volumes
+from swarmlet.http.connections import Clients
+from swarmlet.http.exchange import Peer as ApiPeer
+from swarmlet.http.listeners import serve_peer
+from swarmlet.http.serving import Respond
 from swarmlet.identity import ClusterClock, Credentials, Vault
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.images.store import ImageStore

@@ -14,9 +14,9 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from swarmlet.api.http.listeners import open_to_group
 from swarmlet.docker.localauth import GATEWAY_PASSWORD, REGISTRY_AUTH
 from swarmlet.files.durable import write_atomically
+from swarmlet.http.listeners import open_to_group
 from swarmlet.images.policy import MIRROR_HOST, OWN_USER, own_hosts
 
 logger = logging.getLogger(__name__)

@@ -17,7 +17,6 @@ from raft.scan import LogMissing
 from raft.walframes import Keys
 from swarmlet.api.backend import ELECTION_SECONDS
 from swarmlet.api.cluster.recovery import read_state
-from swarmlet.api.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.api.raftstate import OtherManager, RaftPeer, RaftState, Survey
 from swarmlet.cluster.session import ManagerView
 from swarmlet.daemon.config import SUPERSEDED_NOTE
@@ -26,6 +25,7 @@ from swarmlet.daemon.node import Node
 from swarmlet.daemon.quorum import raft_peers
 from swarmlet.daemon.removal import removed_text
 from swarmlet.daemon.splitbrain import own_epoch
+from swarmlet.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.manager.errors import Conflicting, ControlError, Unavailable
 from swarmlet.model import NodeId, Role
 from swarmlet.streams.addresses import format_address

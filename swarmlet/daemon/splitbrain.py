@@ -21,10 +21,10 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.api.http.upstream import Broken, fetch
 from swarmlet.daemon.config import RAFT_FOLDER, SUPERSEDED_NOTE
 from swarmlet.daemon.removal import ask_if_removed
 from swarmlet.files.durable import write_atomically
+from swarmlet.http.upstream import Broken, fetch
 from swarmlet.identity import Reason
 from swarmlet.manager.errors import ControlError
 from swarmlet.model import Cluster, Node, Role

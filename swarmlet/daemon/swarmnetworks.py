@@ -6,11 +6,11 @@ from collections.abc import Callable, Collection
 from typing import Any
 from urllib.parse import quote
 
-from swarmlet.api.http.exchange import ApiError
-from swarmlet.api.http.serving import Respond
 from swarmlet.daemon.localcalls import ask
 from swarmlet.engine.errors import NoSuch, Refused
 from swarmlet.engine.records import Attachment, SwarmNetwork
+from swarmlet.http.exchange import ApiError
+from swarmlet.http.serving import Respond
 from swarmlet.util.numerals import SHORT_ID
 
 

@@ -1,6 +1,6 @@
 """HTTP/1.1 as a client of one stream: h11 over Trio, event by event.
 
-Other nodes (api/http/upstream.py) and registries (images/http.py) are asked through it. What a
+Other nodes (http/upstream.py) and registries (images/http.py) are asked through it. What a
 failure means is theirs to say: see FAULTS.
 """
 

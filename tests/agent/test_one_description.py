@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 
 from swarmlet.agent import taskconfig
-from swarmlet.api import client
 from swarmlet.api.containers.lookup import Found
 from swarmlet.api.convert.containers import (
     ROWS_OF_A_RANGE,
@@ -24,6 +23,7 @@ from swarmlet.api.convert.containers import (
 from swarmlet.api.convert.create import read_create
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.cli.entry import run
+from swarmlet.client import sync as client
 from swarmlet.cluster.session import TaskAssignment
 from swarmlet.engine import spec as building
 from swarmlet.engine.container import Container, Phase

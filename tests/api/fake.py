@@ -29,9 +29,9 @@ from swarmlet.api.backend import (
 )
 from swarmlet.api.convert.task import task_name
 from swarmlet.api.http.call import Route
-from swarmlet.api.http.exchange import Peer
+from swarmlet.http.exchange import Peer
 from swarmlet.api.http.router import Router
-from swarmlet.api.http.serving import serve_stream
+from swarmlet.http.serving import serve_stream
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
 from swarmlet.build.builder import Builder
 from swarmlet.cluster.assignment import Assignment

@@ -11,10 +11,10 @@ from typing import Any
 
 import trio
 
-from swarmlet.api.http.exchange import Body, Peer
-from swarmlet.api.http.listeners import serve_unix
-from swarmlet.api.http.serving import serve_stream
-from swarmlet.api.http.upstream import Upstream
+from swarmlet.http.exchange import Body, Peer
+from swarmlet.http.listeners import serve_unix
+from swarmlet.http.serving import serve_stream
+from swarmlet.http.upstream import Upstream
 from swarmlet.model import NodeId
 from tests.api.fake import H1, NAMES, Fake
 

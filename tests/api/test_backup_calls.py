@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from swarmlet.api.cluster.recovery import restore
-from swarmlet.api.http.exchange import ApiError
+from swarmlet.http.exchange import ApiError
 from tests.api.fake import FakeNode
 from tests.api.serving import Api
 

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.api.asyncclient import Connector, Daemon
-from swarmlet.api.client import Refused
-from swarmlet.api.http import connections
-from swarmlet.api.http.connections import (
+from swarmlet.client.asyncclient import Connector, Daemon
+from swarmlet.client.sync import Refused
+from swarmlet.http import connections
+from swarmlet.http.connections import (
     CLIENTS_MAX,
     CLIENTS_PER_USER_MAX,
     ROOM_FOR_ROOT,
@@ -19,8 +19,8 @@ from swarmlet.api.http.connections import (
     Client,
     Clients,
 )
-from swarmlet.api.http.exchange import Answer, Peer, Request, Upgraded, json_response
-from swarmlet.api.http.listeners import serve_peer, serve_unix
+from swarmlet.http.exchange import Answer, Peer, Request, Upgraded, json_response
+from swarmlet.http.listeners import serve_peer, serve_unix
 from swarmlet.identity.certificates import Role
 from swarmlet.model import NodeId
 from swarmlet.model import Role as NodeRole

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from swarmlet.api.http.exchange import Answer, Request, Response
+from swarmlet.http.exchange import Answer, Request, Response
 from tests.api.test_http import Wire, echo
 
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from swarmlet.api.containers import files
-from swarmlet.api.http import exchange
+from swarmlet.http import exchange
 
 
 async def test_it_is_given_up_and_the_container_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:

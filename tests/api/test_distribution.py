@@ -20,8 +20,8 @@ from swarmlet.api.backend import read_nodes_untrusted
 from swarmlet.api.distribution.mirror import Mirror
 from swarmlet.api.distribution.repositories import Repository
 from swarmlet.api.distribution.server import Registry
-from swarmlet.api.http.exchange import Answer, ApiError, Request
-from swarmlet.api.http.listeners import serve_tcp
+from swarmlet.http.exchange import Answer, ApiError, Request
+from swarmlet.http.listeners import serve_tcp
 from swarmlet.images.blobs import Blobs
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.manifest import OCI_INDEX, OCI_MANIFEST, Descriptor, Platform

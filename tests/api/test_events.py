@@ -15,8 +15,8 @@ from trio.testing import lockstep_stream_pair, wait_all_tasks_blocked
 
 from swarmlet.api.backend import Event
 from swarmlet.api.host import system
-from swarmlet.api.http.serving import serve_stream
-from swarmlet.api.http.upstream import Broken, Upstream
+from swarmlet.http.serving import serve_stream
+from swarmlet.http.upstream import Broken, Upstream
 from swarmlet.util.waiting import CROWD_AT_ONCE
 from tests.api.fake import H1, NOW
 from tests.api.serving import Api

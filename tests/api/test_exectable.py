@@ -14,8 +14,8 @@ from swarmlet.api.containers.exectable import (
     Exec,
     ExecTable,
 )
-from swarmlet.api.http.exchange import ApiError
 from swarmlet.engine.errors import NoSuch
+from swarmlet.http.exchange import ApiError
 from swarmlet.runtime.spec import Process
 
 TRUE = Process(args=("true",))

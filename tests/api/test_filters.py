@@ -18,13 +18,13 @@ from hypothesis import strategies as st
 
 from swarmlet.api.containers.queries import _Ancestors
 from swarmlet.api.host.prunefilters import parse_until
-from swarmlet.api.http.exchange import ApiError
 from swarmlet.api.http.filters import with_pattern
 from swarmlet.cli.container import moment
 from swarmlet.cluster.state import Draft
 from swarmlet.docker.regexps import matching
 from swarmlet.docker.times import parse_timestamp
 from swarmlet.engine.monitor import Monitor
+from swarmlet.http.exchange import ApiError
 from tests.api.fake import H1, H2, H3
 from tests.api.serving import Api
 from tests.api.test_node_calls import rootfs

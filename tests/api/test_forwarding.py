@@ -10,7 +10,9 @@ import trio
 from trio.testing import MockClock
 
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import (
+from swarmlet.api.http.forwarding import ANSWER_SECONDS, RETRY_SECONDS, forward
+from swarmlet.api.http.rights import Right
+from swarmlet.http.exchange import (
     WHOLE_BYTES_MAX,
     Answer,
     Body,
@@ -20,9 +22,7 @@ from swarmlet.api.http.exchange import (
     Streamed,
     Upgraded,
 )
-from swarmlet.api.http.forwarding import ANSWER_SECONDS, RETRY_SECONDS, forward
-from swarmlet.api.http.rights import Right
-from swarmlet.api.http.upstream import Broken, Upstream
+from swarmlet.http.upstream import Broken, Upstream
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
 from tests.api.fake import H1, H2

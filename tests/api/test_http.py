@@ -18,9 +18,9 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.api.http import connections as clients
-from swarmlet.api.http import serving
-from swarmlet.api.http.exchange import (
+from swarmlet.http import connections as clients
+from swarmlet.http import serving
+from swarmlet.http.exchange import (
     QUERY_FIELDS_MAX,
     Answer,
     ApiError,
@@ -33,8 +33,8 @@ from swarmlet.api.http.exchange import (
     Streamed,
     Upgraded,
 )
-from swarmlet.api.http.listeners import serve_tcp, serve_unix
-from swarmlet.api.http.serving import serve_stream, split_version
+from swarmlet.http.listeners import serve_tcp, serve_unix
+from swarmlet.http.serving import serve_stream, split_version
 from swarmlet.model import Role
 from tests.api.fake import H1
 

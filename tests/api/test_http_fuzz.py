@@ -19,9 +19,9 @@ import trio
 import trio.testing
 
 from swarmlet.api.http import forwarding
-from swarmlet.api.http.exchange import Peer
-from swarmlet.api.http.serving import serve_stream
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES, make_router
+from swarmlet.http.exchange import Peer
+from swarmlet.http.serving import serve_stream
 from swarmlet.model import NodeId, Role
 from tests.api.fake import H1, H2, H3, Fake
 from tests.api.test_convert import FULL

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmlet.api.host.images import _is_meant, _read_pattern, chooser, newest_first
-from swarmlet.api.http.exchange import ApiError
+from swarmlet.http.exchange import ApiError
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest

@@ -12,9 +12,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from swarmlet.api.http.listeners import client_context
 from swarmlet.files.tlskeys import default_context
-from tests.api.test_listeners import ask, listening
+from swarmlet.http.listeners import client_context
+from tests.http.test_listeners import ask, listening
 
 ISSUERS = {"root": "root", "ours": "root", "theirs": "root", "friend": "ours", "other": "theirs"}
 

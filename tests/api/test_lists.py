@@ -11,13 +11,13 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.api.http import exchange
-from swarmlet.api.http.exchange import (
+from swarmlet.http import exchange
+from swarmlet.http.exchange import (
     LIST_DOCUMENTS_AT_ONCE,
     Response,
     json_list_response,
 )
-from swarmlet.api.http.serving import serve_stream
+from swarmlet.http.serving import serve_stream
 
 
 async def test_a_long_list_of_small_documents_lets_others_have_turns() -> None:

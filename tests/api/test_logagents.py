@@ -9,9 +9,9 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from swarmlet.api.client import target_of
-from swarmlet.api.http.serving import serve_stream
-from swarmlet.api.http.upstream import Upstream
+from swarmlet.client.sync import target_of
+from swarmlet.http.serving import serve_stream
+from swarmlet.http.upstream import Upstream
 from swarmlet.runtime.logs.follow import read_pieces
 from swarmlet.runtime.logs.jsonfile import JsonFileLog, timestamp
 from tests.api.fake import H1

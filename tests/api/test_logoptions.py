@@ -10,8 +10,8 @@ from swarmlet.api.containers.logoptions import (
     write_entries,
     write_query,
 )
-from swarmlet.api.http.exchange import Query
 from swarmlet.docker.multiplexing import FrameReader
+from swarmlet.http.exchange import Query
 
 
 def test_a_tail_of_millions_is_counted_and_nonsense_means_all():

@@ -16,8 +16,6 @@ from swarmlet.api.containers.logoptions import (
     write_entries,
     write_runs,
 )
-from swarmlet.api.http.exchange import Peer
-from swarmlet.api.http.upstream import Upstream
 from swarmlet.docker.multiplexing import (
     STDERR,
     STDOUT,
@@ -28,6 +26,8 @@ from swarmlet.docker.multiplexing import (
 )
 from swarmlet.docker.times import timestamp
 from swarmlet.engine.taskids import companion_id
+from swarmlet.http.exchange import Peer
+from swarmlet.http.upstream import Upstream
 from swarmlet.model import (
     NodeId,
     Outcome,

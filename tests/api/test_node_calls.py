@@ -19,11 +19,11 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from swarmlet.api.backend import NO_NODE
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Peer
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
-from swarmlet.api.http.upstream import Upstream
 from swarmlet.engine.records import PublishedPort
+from swarmlet.http.exchange import Peer
+from swarmlet.http.upstream import Upstream
 from swarmlet.manager.errors import Unclear
 from swarmlet.model import Role, Table
 from tests.api.fake import H1, H2, H3

@@ -18,12 +18,12 @@ from swarmlet.api.containers import logbundle
 from swarmlet.api.containers.logbundle import HEAD, WINDOW_BYTES, Bundle, Kind
 from swarmlet.api.containers.logoptions import LogOptions
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, Peer, RawStream, Upgraded
 from swarmlet.api.http.rights import Right
 from swarmlet.api.http.router import Router
-from swarmlet.api.http.upstream import Upstream
 from swarmlet.api.server import EARLY_ROUTES
 from swarmlet.docker.times import timestamp
+from swarmlet.http.exchange import Answer, Peer, RawStream, Upgraded
+from swarmlet.http.upstream import Upstream
 from swarmlet.model import NodeId, Role, ServiceId, Task, TaskId
 from swarmlet.runtime.logs.entries import Entries
 from swarmlet.runtime.logs.jsonfile import JsonFileLog

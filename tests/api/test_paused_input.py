@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from swarmlet.api.http import forwarding
-from swarmlet.api.http.exchange import RawStream, Upgraded
 from swarmlet.api.http.peerpool import _Call
-from swarmlet.api.http.upstream import Head, Upstream
+from swarmlet.http.exchange import RawStream, Upgraded
+from swarmlet.http.upstream import Head, Upstream
 from swarmlet.streams import tcp as keepalive
 from tests.lab import eventually
 

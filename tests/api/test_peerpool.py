@@ -10,10 +10,10 @@ import trio
 from trio.testing import MockClock
 
 from swarmlet.api.http import peerpool
-from swarmlet.api.http.exchange import Request, Response
 from swarmlet.api.http.peerpool import PeerPool, Way
-from swarmlet.api.http.serving import serve_stream
-from swarmlet.api.http.upstream import Broken, Upstream
+from swarmlet.http.exchange import Request, Response
+from swarmlet.http.serving import serve_stream
+from swarmlet.http.upstream import Broken, Upstream
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
 from swarmlet.streams.tls import TlsStream

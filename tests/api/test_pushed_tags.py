@@ -11,7 +11,7 @@ import pytest
 
 from swarmlet.api.distribution.repositories import Repository
 from swarmlet.api.distribution.server import Registry
-from swarmlet.api.http.exchange import ApiError, Response
+from swarmlet.http.exchange import ApiError, Response
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore

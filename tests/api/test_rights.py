@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from swarmlet.api.backend import LocalState, LocalStatus, ManagerAddress
-from swarmlet.api.http.exchange import Peer
 from swarmlet.api.http.rights import Decision, Forward, Refuse, Right, Serve, decide
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
+from swarmlet.http.exchange import Peer
 from swarmlet.model import NodeId, Role
 
 MANAGERS = (ManagerAddress(node=NodeId("n1"), address="10.0.0.1", port=2377, name="h1"),)

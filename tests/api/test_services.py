@@ -490,7 +490,7 @@ async def test_other_work_has_its_turn_while_a_list_is_written(
         body = {**SPEC, "Name": name} if kind == "service" else {"Name": name, "Data": "eHh4"}
         await api.call("POST", f"/{kind}s/create", body)
     whole = (await api.call("GET", f"/{kind}s")).json
-    monkeypatch.setattr("swarmlet.api.http.exchange.LIST_BYTES_AT_ONCE", 1)
+    monkeypatch.setattr("swarmlet.http.exchange.LIST_BYTES_AT_ONCE", 1)
     for module in ("services", "payloads"):
         monkeypatch.setattr(f"swarmlet.api.cluster.{module}.error_of", note)
     assert (await api.call("GET", f"/{kind}s")).json == whole

@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from swarmlet.api.containers.files import _receive_giving_way
-from swarmlet.api.http.exchange import ApiError, Body
-from swarmlet.api.http.serving import BODY_SECONDS
 from swarmlet.engine.container import Container
+from swarmlet.http.exchange import ApiError, Body
+from swarmlet.http.serving import BODY_SECONDS
 
 
 @pytest.mark.parametrize("start_at", [5, 600])

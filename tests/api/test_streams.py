@@ -13,7 +13,7 @@ import trio.testing
 
 from swarmlet.api.containers import streams
 from swarmlet.api.containers.streams import BEHIND_MAX, UNSENT_BYTES_MAX, ClientLeft, Wanted, carry
-from swarmlet.api.http.exchange import RawStream
+from swarmlet.http.exchange import RawStream
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.state import ExitStatus
 

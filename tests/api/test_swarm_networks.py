@@ -11,9 +11,9 @@ import trio
 from swarmlet.api.backend import LocalState
 from swarmlet.api.cluster import networks as swarm
 from swarmlet.api.host import networks
-from swarmlet.api.http.exchange import json_response
 from swarmlet.daemon.swarmnetworks import SwarmNetworks
 from swarmlet.engine.lifecycle import Stage
+from swarmlet.http.exchange import json_response
 from swarmlet.manager.errors import Unavailable
 from tests.api.fake import H1, H3
 from tests.api.serving import Api

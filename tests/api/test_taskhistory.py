@@ -9,9 +9,9 @@ import pytest
 
 from swarmlet.api.cluster.taskhistory import rows_of
 from swarmlet.api.cluster.tasks import as_awaited
-from swarmlet.api.http.exchange import Peer
 from swarmlet.cli.convergence import count_failures
 from swarmlet.cluster.state import Draft
+from swarmlet.http.exchange import Peer
 from swarmlet.model import (
     Desired,
     End,

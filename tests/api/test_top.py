@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from swarmlet.api.containers import usage
-from swarmlet.api.http.exchange import Streamed
+from swarmlet.http.exchange import Streamed
 
 
 async def test_a_long_list_is_sent_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -167,7 +167,7 @@ def test_flags_of_networks(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> Non
         sent.append(document)
         return {"Id": path}
 
-    monkeypatch.setattr("swarmlet.api.client.Client.post", post)
+    monkeypatch.setattr("swarmlet.client.sync.Client.post", post)
     out(shell, "network create --subnet 10.7.0.0/24,fd00::/64 --gateway fd00::9,10.7.0.9 yard")
     assert [one["Gateway"] for one in sent[-1]["IPAM"]["Config"]] == ["10.7.0.9", "fd00::9"]
     out(shell, "network create --ipam-driver default --ipam-opt a=b yard")

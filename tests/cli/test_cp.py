@@ -15,11 +15,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmlet.api.client import Refused, Unreachable
 from swarmlet.cli.app import Failure
 from swarmlet.cli.archives import write_archive
 from swarmlet.cli.cp import _copy_in, _where_into, pack, split_place
 from swarmlet.cli.unpacking import reading, unpack
+from swarmlet.client.sync import Refused, Unreachable
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
 
 NAMES = st.sampled_from(

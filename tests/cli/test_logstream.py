@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from swarmlet.api.client import Client, Unreachable, target_of
-from swarmlet.api.http.serving import HEAD_BYTES_MAX
 from swarmlet.cli import logstream
+from swarmlet.client.sync import Client, Unreachable, target_of
 from swarmlet.docker.multiplexing import PREFIX, STDOUT, encode_frames, read_places, write_places
 from swarmlet.docker.times import timestamp
+from swarmlet.http.serving import HEAD_BYTES_MAX
 from swarmlet.model import NodeId
 from tests.api.fake import H1, H2, H3, NAMES, NOW
 from tests.cli.world import open_shell

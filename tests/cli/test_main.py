@@ -15,8 +15,6 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.api import client
-from swarmlet.api.client import ClientError, socket_path
 from swarmlet.cli import app, daemon, main
 from swarmlet.cli.app import Failure
 from swarmlet.cli.common import read_password
@@ -24,6 +22,8 @@ from swarmlet.cli.daemon import DEFAULTS, check_settings, plain_hosts, read_conf
 from swarmlet.cli.help import command_help
 from swarmlet.cli.service_options import LISTED, SCALARS
 from swarmlet.cli.table import COMMANDS, GROUPS, PLACES, load
+from swarmlet.client import sync as client
+from swarmlet.client.sync import ClientError, socket_path
 from swarmlet.daemon.config import Settings
 from tests.api.fake import H1, H2, NOW
 from tests.cli.world import Shell, open_shell

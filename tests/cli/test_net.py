@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from swarmlet.api.client import Client, Refused
 from swarmlet.cli.app import App, Failure
 from swarmlet.cli.entry import run
 from swarmlet.cli.net import _ask_nodes, _check_nodes
+from swarmlet.client.sync import Client, Refused
 
 STATES = {"h1": "unknown", "h2": "down", "h3": "ready", "h4": "disconnected"}
 

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from swarmlet.api.client import Refused
 from swarmlet.cli import run
 from swarmlet.cli.app import Failure
 from swarmlet.cli.attach import told_size
 from swarmlet.cli.run import FAILED, execute
+from swarmlet.client.sync import Refused
 
 
 def test_exec_fails_when_its_stream_ends_before_its_command() -> None:

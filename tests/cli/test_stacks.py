@@ -13,8 +13,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.api.client import Client
 from swarmlet.cli.deploying import Deployment
+from swarmlet.client.sync import Client
 from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from swarmlet.api.client import Client
 from swarmlet.api.convert.limits import LIFTED, read_limits
 from swarmlet.cli.container_options import create_body
 from swarmlet.cli.entry import read_plain
 from swarmlet.cli.flags import find, without_host
 from swarmlet.cli.run import run
 from swarmlet.cli.service_options import CONFIGS, CONTAINER, LISTED, PORTS, SECRETS
+from swarmlet.client.sync import Client
 from swarmlet.fields.reader import Fields
 from tests.cli.world import Shell, open_shell
 

@@ -7,9 +7,9 @@ import json
 
 import pytest
 
-from swarmlet.api.client import Client
 from swarmlet.cli import common
 from swarmlet.cli.flags import find
+from swarmlet.client.sync import Client
 from tests.cli.world import open_shell
 
 

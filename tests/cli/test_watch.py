@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from swarmlet.api.client import Client
 from swarmlet.cli import service_logs, watch
 from swarmlet.cli.app import Failure
+from swarmlet.client.sync import Client
 from swarmlet.cluster.state import Draft
 from swarmlet.docker.multiplexing import PREFIX
 from swarmlet.model import TaskState

@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from swarmlet.api.http.exchange import ApiError
 from swarmlet.daemon import imagegc
+from swarmlet.http.exchange import ApiError
 from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.store import ImageStore
 from tests.images.making import make_image, oci_archive, stream, tar_of

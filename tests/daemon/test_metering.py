@@ -7,9 +7,9 @@ from typing import Any
 import trio
 from trio.testing import MockClock, memory_stream_pair
 
-from swarmlet.api.http.exchange import Answer, Request, error_response, json_response
-from swarmlet.api.http.serving import serve_stream
 from swarmlet.daemon.autoscaling import Meter
+from swarmlet.http.exchange import Answer, Request, error_response, json_response
+from swarmlet.http.serving import serve_stream
 from swarmlet.manager.autoscaling import Usage
 from swarmlet.model import NodeId, TaskId
 

@@ -10,8 +10,8 @@ from unittest.mock import MagicMock, Mock
 import pytest
 import trio
 
-from swarmlet.api.http.exchange import Request, Response
 from swarmlet.daemon import registry
+from swarmlet.http.exchange import Request, Response
 from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.store import ImageStore
 from tests.images.making import make_image, stream, tar_of

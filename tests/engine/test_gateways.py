@@ -16,7 +16,7 @@ from overlay.naming import Naming
 from overlay.resources import Route
 from overlay.topology import Topology, Underlay
 from swarmlet.api.convert.create import read_create, read_endpoint
-from swarmlet.cli.parsing import parse_endpoint
+from swarmlet.docker.parsing import parse_endpoint
 from swarmlet.engine.container import Container
 from swarmlet.engine.engine import Engine
 from swarmlet.engine.errors import Conflict, Forbidden, Taken

@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 import trio
 
-from swarmlet.api.http.upstream import Upstream
+from swarmlet.http.upstream import Upstream
 from tests.engine.box import Box, both_clients, box
 from tests.lab import eventually
 

@@ -13,7 +13,7 @@ import pytest
 
 from swarmlet.agent.images import Images
 from swarmlet.api.distribution.mirror import Mirror
-from swarmlet.api.http.exchange import Response
+from swarmlet.http.exchange import Response
 from swarmlet.images import eviction, registry
 from swarmlet.images.errors import BadReference, ImageNotFound, RegistryDenied, RegistryUnavailable
 from swarmlet.images.manifest import Descriptor

@@ -15,8 +15,8 @@ import trio
 
 from overlay.resources import HOST, Passage, Ruleset
 from swarmlet.api.host import netcheck as api
-from swarmlet.api.http.exchange import ApiError
 from swarmlet.cluster.session import Kind
+from swarmlet.http.exchange import ApiError
 from swarmlet.network import nattunnel
 from swarmlet.network.check import check, probes
 from tests.network.test_topology import INGRESS, SHOP, built, endpoint, network, node, usual

@@ -15,8 +15,8 @@ from unittest.mock import Mock
 import pytest
 
 from overlay.dockeruser import dropping
-from swarmlet.api.client import Client
 from swarmlet.cli.entry import run
+from swarmlet.client.sync import Client
 from swarmlet.runtime.host import probe as host_probe
 from swarmlet.setup import install
 from swarmlet.setup.doctor import (

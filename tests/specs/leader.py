@@ -16,9 +16,9 @@ from typing import Any, cast
 
 import trio
 
-from swarmlet.api.http.exchange import Body, Peer, Query, Request, Response, Streamed, gathered
 from swarmlet.cluster.session import Kind, Report, TaskAssignment
 from swarmlet.cluster.state import SCHEMA
+from swarmlet.http.exchange import Body, Peer, Query, Request, Response, Streamed, gathered
 from swarmlet.identity import CertificateAuthority
 from swarmlet.manager import orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments

@@ -6,9 +6,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.api.client import Refused
 from swarmlet.cli.deploying import Deployment, survey
 from swarmlet.cli.stackplan import KEEP, KINDS, REMOVE, UPDATE, Change
+from swarmlet.client.sync import Refused
 
 
 def test_what_another_has_pruned_counts_as_removed(capsys: pytest.CaptureFixture[str]) -> None:

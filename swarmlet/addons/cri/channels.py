@@ -9,8 +9,8 @@ from typing import Protocol, TypeAlias
 import trio
 
 from swarmlet.addons.cri.spdy import BadFrame, Data, Opened, Reset, Session
-from swarmlet.api.http.exchange import RawStream
-from swarmlet.api.http.websocket import WebSocketStream
+from swarmlet.http.exchange import RawStream
+from swarmlet.http.websocket import WebSocketStream
 from swarmlet.streams.writer import SharedWriter
 
 #: Pieces of input that wait for the program.

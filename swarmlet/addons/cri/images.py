@@ -10,8 +10,8 @@ from typing import Any
 
 from swarmlet.addons.cri.messages import MESSAGES
 from swarmlet.addons.cri.pause import IMAGE
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.client import Refused
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import Refused
 from swarmlet.docker.wellknown import KIND
 from swarmlet.grpc.connection import Code, Status
 from swarmlet.util.numerals import is_number

@@ -22,11 +22,11 @@ import trio
 
 from swarmlet.addons.cri.convert import CONTAINER, is_whole, log_path, state_of
 from swarmlet.addons.cri.messages import Running
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.client import ClientError
-from swarmlet.api.http.upstream import Broken
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import ClientError
 from swarmlet.docker.multiplexing import STDERR, FrameReader, LogPlace
 from swarmlet.docker.wellknown import KIND
+from swarmlet.http.upstream import Broken
 
 logger = logging.getLogger(__name__)
 

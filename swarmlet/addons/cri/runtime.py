@@ -21,8 +21,8 @@ from swarmlet.addons.cri.logs import Logs
 from swarmlet.addons.cri.messages import MESSAGES, Running
 from swarmlet.addons.cri.pause import CHANGES, IMAGE, rootfs
 from swarmlet.addons.cri.streaming import Command, Streaming, run_command
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.client import Refused
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import Refused
 from swarmlet.docker.wellknown import KIND, POD
 from swarmlet.fields.errors import SpecError
 from swarmlet.grpc.connection import Code, Status

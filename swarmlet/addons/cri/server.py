@@ -16,11 +16,11 @@ from swarmlet.addons.cri.logs import Logs
 from swarmlet.addons.cri.messages import MESSAGES
 from swarmlet.addons.cri.runtime import Runtime
 from swarmlet.addons.cri.streaming import Streaming
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.client import ClientError, Refused
-from swarmlet.api.http.listeners import serve_http, unix_listener
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import ClientError, Refused
 from swarmlet.fields.errors import SpecError
 from swarmlet.grpc.connection import Call, Code, Connection, Status
+from swarmlet.http.listeners import serve_http, unix_listener
 from swarmlet.util.waiting import run_program
 
 logger = logging.getLogger(__name__)

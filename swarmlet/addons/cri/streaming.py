@@ -29,9 +29,10 @@ from swarmlet.addons.cri.channels import (
     WebSocketChannels,
 )
 from swarmlet.addons.cri.spdy import Data, Opened, Reset
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.client import ClientError, Refused
-from swarmlet.api.http.exchange import (
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import ClientError, Refused
+from swarmlet.docker.multiplexing import STDERR, STDOUT, FrameReader
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     RawStream,
@@ -39,8 +40,7 @@ from swarmlet.api.http.exchange import (
     Upgraded,
     error_response,
 )
-from swarmlet.api.http.websocket import WebSocketStream, accept
-from swarmlet.docker.multiplexing import STDERR, STDOUT, FrameReader
+from swarmlet.http.websocket import WebSocketStream, accept
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import leaf_of
 

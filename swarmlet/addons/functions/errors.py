@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from swarmlet.api.client import ClientError
-from swarmlet.api.http.upstream import Broken
+from swarmlet.client.sync import ClientError
+from swarmlet.http.upstream import Broken
 
 
 class CallFailed(Exception):

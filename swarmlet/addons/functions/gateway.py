@@ -28,11 +28,13 @@ from swarmlet.addons.functions.invoker import Calls
 from swarmlet.addons.functions.queue import BODY_BYTES_MAX, Queue, Waiting
 from swarmlet.addons.functions.spec import NAMESPACE
 from swarmlet.addons.functions.system import Administration
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.client import ClientError, Refused
-from swarmlet.api.http.basicauth import has_login
-from swarmlet.api.http.connections import CLIENTS_PER_USER_MAX
-from swarmlet.api.http.exchange import (
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import ClientError, Refused
+from swarmlet.docker.localauth import GATEWAY_PASSWORD, NONCE, PROOF, beside_socket, gateway_proof
+from swarmlet.fields.errors import SpecError
+from swarmlet.http.basicauth import has_login
+from swarmlet.http.connections import CLIENTS_PER_USER_MAX
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     Begin,
@@ -43,11 +45,9 @@ from swarmlet.api.http.exchange import (
     Send,
     json_response,
 )
-from swarmlet.api.http.listeners import serve_http
-from swarmlet.api.http.reverseproxy import Room, relay
-from swarmlet.api.http.upstream import Broken, end_to_end
-from swarmlet.docker.localauth import GATEWAY_PASSWORD, NONCE, PROOF, beside_socket, gateway_proof
-from swarmlet.fields.errors import SpecError
+from swarmlet.http.listeners import serve_http
+from swarmlet.http.reverseproxy import Room, relay
+from swarmlet.http.upstream import Broken, end_to_end
 from swarmlet.util.waiting import leaf_of, run_program
 
 logger = logging.getLogger(__name__)

@@ -21,11 +21,11 @@ import trio
 from swarmlet.addons.functions.errors import CallFailed, why_failed
 from swarmlet.addons.functions.scaling import USED, Scaling, Used
 from swarmlet.addons.functions.spec import FUNCTION, replicas_of
-from swarmlet.api.asyncclient import Connector, Daemon
-from swarmlet.api.client import ClientError, Refused
-from swarmlet.api.http.reverseproxy import Pool
-from swarmlet.api.http.upstream import Upstream
+from swarmlet.client.asyncclient import Connector, Daemon
+from swarmlet.client.sync import ClientError, Refused
 from swarmlet.fields.errors import SpecError
+from swarmlet.http.reverseproxy import Pool
+from swarmlet.http.upstream import Upstream
 from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)

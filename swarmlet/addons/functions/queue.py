@@ -33,12 +33,12 @@ import trio
 from swarmlet.addons.functions.errors import CallFailed, why_failed
 from swarmlet.addons.functions.invoker import Calls
 from swarmlet.addons.functions.spec import Retrying, annotations_of
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.client import ClientError, Refused
-from swarmlet.api.http.exchange import Body, Headers, values_of
-from swarmlet.api.http.upstream import Broken, end_to_end
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import ClientError, Refused
 from swarmlet.fields.errors import SpecError
 from swarmlet.files.tlskeys import default_context
+from swarmlet.http.exchange import Body, Headers, values_of
+from swarmlet.http.upstream import Broken, end_to_end
 from swarmlet.images.errors import ImageError
 from swarmlet.images.http import HttpClient, Origin, split_url
 from swarmlet.util.numerals import is_number

@@ -18,7 +18,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 
-from swarmlet.cli.parsing import NANOSECONDS, parse_duration
+from swarmlet.docker.parsing import NANOSECONDS, parse_duration
 from swarmlet.fields.errors import SpecError
 from swarmlet.util.records import dataclass
 

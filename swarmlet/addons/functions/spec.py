@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from swarmlet.addons.functions.scaling import Scaling
-from swarmlet.cli.parsing import NANOSECONDS, parse_cpus, parse_duration
+from swarmlet.docker.parsing import NANOSECONDS, parse_cpus, parse_duration
 from swarmlet.docker.units import parse_size
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields

@@ -24,8 +24,10 @@ from swarmlet.addons.functions.spec import (
     secrets_for_functions,
     write_function,
 )
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.http.exchange import (
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.docker.multiplexing import FrameReader, split_details
+from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     Request,
@@ -34,8 +36,6 @@ from swarmlet.api.http.exchange import (
     Streamed,
     json_response,
 )
-from swarmlet.docker.multiplexing import FrameReader, split_details
-from swarmlet.fields.reader import Fields
 
 TASK_ID = "com.docker.swarm.task.id"
 

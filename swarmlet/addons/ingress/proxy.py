@@ -17,9 +17,10 @@ import trio
 from swarmlet.addons.ingress.routes import Asked, Route, choose
 from swarmlet.addons.ingress.sni import Handshakes
 from swarmlet.addons.ingress.table import Place, Table
-from swarmlet.api.asyncclient import Connector, Daemon
-from swarmlet.api.client import ClientError
-from swarmlet.api.http.exchange import (
+from swarmlet.client.asyncclient import Connector, Daemon
+from swarmlet.client.sync import ClientError
+from swarmlet.files.tlskeys import load_pair
+from swarmlet.http.exchange import (
     ApiError,
     Begin,
     Headers,
@@ -29,10 +30,9 @@ from swarmlet.api.http.exchange import (
     Upgraded,
     values_of,
 )
-from swarmlet.api.http.listeners import serve_http
-from swarmlet.api.http.reverseproxy import IDLE_SECONDS, Pool, Room, relay
-from swarmlet.api.http.upstream import Broken, Unanswered, Upstream, end_to_end
-from swarmlet.files.tlskeys import load_pair
+from swarmlet.http.listeners import serve_http
+from swarmlet.http.reverseproxy import IDLE_SECONDS, Pool, Room, relay
+from swarmlet.http.upstream import Broken, Unanswered, Upstream, end_to_end
 from swarmlet.streams.splice import splice
 from swarmlet.util.waiting import run_program
 

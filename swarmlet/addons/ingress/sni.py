@@ -15,8 +15,8 @@ from typing import NamedTuple
 import trio
 
 from swarmlet.addons.ingress.certificates import fits, read_hosts_and_end
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.client import ClientError
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import ClientError
 from swarmlet.files.textfiles import certificates
 from swarmlet.files.tlskeys import load_text
 from swarmlet.model import CERTIFICATE

@@ -17,8 +17,8 @@ from typing import Any, NamedTuple
 import trio
 
 from swarmlet.addons.ingress.routes import LABEL, Route, read_routes
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.client import ClientError
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import ClientError
 from swarmlet.fields.errors import SpecError
 from swarmlet.util.numerals import is_number
 from swarmlet.util.waiting import Notifier

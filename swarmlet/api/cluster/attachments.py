@@ -11,10 +11,10 @@ import time
 from typing import Any
 
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import ApiError
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import ApiError
 from swarmlet.model import ContainerEndpoint, Endpoint, NetworkId, NodeId, endpoint_id
 
 #: Names of one container on one network; each is in the state and in every node's memory.

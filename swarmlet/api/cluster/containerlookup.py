@@ -5,9 +5,9 @@ from __future__ import annotations
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.convert.task import task_name
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, json_response
 from swarmlet.api.http.rights import Right
 from swarmlet.engine.taskids import dotted, task_of
+from swarmlet.http.exchange import Answer, json_response
 from swarmlet.manager.errors import Ambiguous, NotFound
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import Service, Task, TaskId, TaskState

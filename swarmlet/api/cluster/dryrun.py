@@ -15,10 +15,10 @@ from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, json_response
 from swarmlet.api.http.rights import Right
 from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, json_response
 from swarmlet.manager import levels, secrets
 from swarmlet.manager.constraints import first_unmet
 from swarmlet.manager.ports import Ports

@@ -14,10 +14,10 @@ from typing import Any
 
 from swarmlet.api.backend import GossipState, LocalState, Member, MemberNews, UserNews
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.api.http.rights import Right
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.streams.addresses import format_address
 
 

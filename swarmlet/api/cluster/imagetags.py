@@ -9,10 +9,10 @@ import time
 
 from swarmlet.api.backend import write_nodes
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, json_response
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, json_response
 from swarmlet.images.manifest import BLOB_BYTES_MAX
 from swarmlet.images.reference import parse_digest, parse_reference
 from swarmlet.model import ImageTag, Role, Table

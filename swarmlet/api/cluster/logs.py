@@ -36,9 +36,7 @@ from swarmlet.api.containers.logoptions import (
 from swarmlet.api.containers.queries import read_task
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.http.call import Call, OnAnyManager, Route
-from swarmlet.api.http.exchange import Answer, ApiError, Query, Send, Streamed
 from swarmlet.api.http.rights import Right
-from swarmlet.api.http.upstream import Broken
 from swarmlet.cluster.state import ClusterState
 from swarmlet.docker.multiplexing import (
     CONTAINER,
@@ -56,6 +54,8 @@ from swarmlet.docker.multiplexing import (
     source_name,
 )
 from swarmlet.docker.times import parse_timestamp, timestamp
+from swarmlet.http.exchange import Answer, ApiError, Query, Send, Streamed
+from swarmlet.http.upstream import Broken
 from swarmlet.manager.errors import SpecError
 from swarmlet.manager.view import View
 from swarmlet.model import (

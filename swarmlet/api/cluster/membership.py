@@ -12,9 +12,9 @@ from swarmlet.agent.validation import check_defaults
 from swarmlet.api.backend import LocalState, LocalStatus
 from swarmlet.api.convert.swarm import read_init, read_join
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, Response, json_response
 from swarmlet.api.http.rights import Right
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, Response, json_response
 
 
 async def init_swarm(call: Call) -> Answer:

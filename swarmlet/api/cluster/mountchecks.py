@@ -16,10 +16,10 @@ import trio
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.host.mountsources import PATH, look_for_sources
 from swarmlet.api.http.call import Call
-from swarmlet.api.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.docker.wellknown import is_docker_socket
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
+from swarmlet.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.manager.constraints import may_keep
 from swarmlet.manager.errors import BadRequest, ControlError
 from swarmlet.manager.view import View, is_wanted

@@ -21,13 +21,6 @@ from swarmlet.api.convert.network import (
 from swarmlet.api.host.networks import FILTERS
 from swarmlet.api.host.prunefilters import PRUNE_FILTERS, may_prune
 from swarmlet.api.http.call import Call
-from swarmlet.api.http.exchange import (
-    Answer,
-    ApiError,
-    Query,
-    json_list_response,
-    json_response,
-)
 from swarmlet.api.http.filters import (
     Filters,
     matches_exactly,
@@ -36,6 +29,13 @@ from swarmlet.api.http.filters import (
     wants_true,
 )
 from swarmlet.api.http.idempotency import Once
+from swarmlet.http.exchange import (
+    Answer,
+    ApiError,
+    Query,
+    json_list_response,
+    json_response,
+)
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.attachments import on_network
 from swarmlet.manager.hostconflicts import AllUsed, address_faults

@@ -17,7 +17,7 @@ from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.logbundle import RECEIVE_BYTES, WINDOW_BYTES, Bundle, Kind
 from swarmlet.api.containers.logoptions import LogOptions, write_query
 from swarmlet.api.http.call import ENDED
-from swarmlet.api.http.upstream import Broken, Upstream
+from swarmlet.http.upstream import Broken, Upstream
 from swarmlet.manager.errors import ControlError, NotFound
 from swarmlet.model import NodeId
 from swarmlet.runtime.logs.reader import READ_BYTES

@@ -8,13 +8,6 @@ from swarmlet.api.backend import NO_NODE
 from swarmlet.api.cluster.lookup import find_node
 from swarmlet.api.convert.node import read_node_spec, write_node
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import (
-    Answer,
-    ApiError,
-    json_list_response,
-    json_response,
-    with_warning,
-)
 from swarmlet.api.http.filters import (
     Filters,
     check_values,
@@ -27,6 +20,13 @@ from swarmlet.api.http.filters import (
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
 from swarmlet.api.raftstate import RaftPeer
+from swarmlet.http.exchange import (
+    Answer,
+    ApiError,
+    json_list_response,
+    json_response,
+    with_warning,
+)
 from swarmlet.model import Node, NodeId
 
 FILTERS = ("id", "label", "membership", "name", "node.label", "role")

@@ -14,13 +14,13 @@ import trio
 from swarmlet.agent.templates import check_content
 from swarmlet.api.cluster.lookup import error_of, find_payload
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.http.filters import Filters, matches_swarm_labels, parse_filters
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.manager.secrets import TEMPLATINGS, listed
 from swarmlet.manager.view import View
 from swarmlet.model import CERTIFICATE, Config, Secret

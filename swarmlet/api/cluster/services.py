@@ -28,7 +28,6 @@ from swarmlet.api.convert.specspelling import with_wording, write_as_written
 from swarmlet.api.convert.task import state_of
 from swarmlet.api.convert.vms import discarded_in_machines
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.http.filters import (
     Filters,
     matches_exactly,
@@ -43,6 +42,7 @@ from swarmlet.docker.placement import spread_faults
 from swarmlet.docker.times import timestamp
 from swarmlet.engine.names import generate
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.manager.bindings import Bindings
 from swarmlet.manager.constraints import may_start
 from swarmlet.manager.errors import NoPreviousSpec, SpecError

@@ -13,11 +13,11 @@ from swarmlet.api.cluster.lookup import find_token
 from swarmlet.api.cluster.redaction import mask_cluster
 from swarmlet.api.convert.swarm import read_cluster_spec, write_cluster
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, json_response
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, json_response
 from swarmlet.manager.autolock import shown_key
 from swarmlet.manager.errors import SpecError, Unavailable
 from swarmlet.manager.view import View

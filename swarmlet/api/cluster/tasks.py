@@ -18,7 +18,6 @@ from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.convert.task import desired_of, in_brief, state_name, task_name, write_task
 from swarmlet.api.host.batches import in_turns
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.http.filters import (
     Filters,
     in_lower_case,
@@ -31,6 +30,7 @@ from swarmlet.api.http.filters import (
 from swarmlet.api.http.rights import Right
 from swarmlet.cluster.state import ClusterState, by_service
 from swarmlet.engine.taskids import task_of
+from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.manager.constraints import may_start
 from swarmlet.manager.errors import NotFound
 from swarmlet.manager.filters import version_id

@@ -12,9 +12,9 @@ from typing import Any
 
 from swarmlet.api.cluster.lookup import find_service
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, json_list_response, json_response
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
+from swarmlet.http.exchange import Answer, json_list_response, json_response
 from swarmlet.manager.bindings import Bindings, bound_replicas
 from swarmlet.manager.view import View
 from swarmlet.model import Binding, MountType, Service, Task

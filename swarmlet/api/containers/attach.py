@@ -14,12 +14,12 @@ from swarmlet.api.containers.lookup import Found, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.containers.streams import Wanted, carry, read_keys
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, RawStream, Upgraded
 from swarmlet.api.http.rights import Right
-from swarmlet.api.http.websocket import WebSocketStream, accept
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.engine.container import Attacher
 from swarmlet.engine.errors import NoSuch
+from swarmlet.http.exchange import Answer, ApiError, RawStream, Upgraded
+from swarmlet.http.websocket import WebSocketStream, accept
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.logs.follow import read_pieces
 from swarmlet.runtime.logs.reader import LogEnd, end_of

@@ -26,14 +26,6 @@ from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.containers.streams import CHUNK_BYTES, ClientLeft, Wanted, carry, read_keys
 from swarmlet.api.convert.create import CONSOLE_SIDE_MAX, read_console
 from swarmlet.api.http.call import Call, Handler, Route
-from swarmlet.api.http.exchange import (
-    Answer,
-    ApiError,
-    RawStream,
-    Response,
-    Upgraded,
-    json_response,
-)
 from swarmlet.api.http.forwarding import forward
 from swarmlet.api.http.rights import Right
 from swarmlet.docker.multiplexing import STDOUT, content_type, encode_frame
@@ -49,6 +41,14 @@ from swarmlet.engine.records import CONSOLE
 from swarmlet.engine.spec import all_capabilities, exec_env
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import (
+    Answer,
+    ApiError,
+    RawStream,
+    Response,
+    Upgraded,
+    json_response,
+)
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import User

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.api.http.exchange import ApiError
 from swarmlet.engine.errors import NoSuch
+from swarmlet.http.exchange import ApiError
 from swarmlet.model import NodeId
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.commit import with_given
 from swarmlet.api.host.images import read_asked_name, tell_of_image
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import (
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     Body,
@@ -33,7 +33,7 @@ from swarmlet.api.http.exchange import (
     json_response,
 )
 from swarmlet.api.http.rights import Right
-from swarmlet.api.http.serving import BODY_SECONDS
+from swarmlet.http.serving import BODY_SECONDS
 from swarmlet.engine.errors import NoSuch
 from swarmlet.engine.files.rootfs import Subject
 from swarmlet.engine.spec import as_image

@@ -31,7 +31,6 @@ from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
 from swarmlet.api.convert.vms import discarded_in_machine
 from swarmlet.api.host.images import read_asked_platform
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.api.http.rights import Right
 from swarmlet.engine.errors import NoSuch, not_running
 from swarmlet.engine.images import choose_image, platform_notices
@@ -49,6 +48,7 @@ from swarmlet.engine.volumes.mounts import pinning_notices, propagation_notices
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.fields.values import plain_path
+from swarmlet.http.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.manifest import Platform
 from swarmlet.runtime.external.programs import notices

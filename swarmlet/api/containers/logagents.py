@@ -13,11 +13,11 @@ from dataclasses import replace
 from io import BytesIO
 
 from swarmlet.api.containers.logoptions import LAST_MOMENT, LogOptions, write_details
-from swarmlet.api.http.exchange import Request
 from swarmlet.docker.multiplexing import split_frames
 from swarmlet.docker.times import parse_nanoseconds
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import NANOSECONDS
+from swarmlet.http.exchange import Request
 from swarmlet.runtime.logs.entries import Entries
 from swarmlet.runtime.logs.jsonfile import timestamp
 

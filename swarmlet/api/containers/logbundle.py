@@ -19,8 +19,8 @@ import trio
 
 from swarmlet.api.containers.logoptions import LogOptions, parse_log_options
 from swarmlet.api.http.call import ENDED
-from swarmlet.api.http.exchange import ApiError, Query, Request
 from swarmlet.api.http.router import as_api_error
+from swarmlet.http.exchange import ApiError, Query, Request
 from swarmlet.util.waiting import Notifier
 
 #: Kind, number of the log, and the length of what follows.

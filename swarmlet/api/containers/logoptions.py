@@ -9,8 +9,8 @@ from functools import lru_cache
 from io import BytesIO
 from urllib.parse import urlencode
 
-from swarmlet.api.http.exchange import ApiError, Query
 from swarmlet.docker.multiplexing import STDERR, STDOUT, STREAMS, encode_frame, encode_frames
+from swarmlet.http.exchange import ApiError, Query
 from swarmlet.runtime.logs.entries import Entries
 from swarmlet.runtime.logs.reader import READ_BYTES
 from swarmlet.util.records import dataclass

@@ -20,10 +20,10 @@ import trio
 from swarmlet.api.containers.lookup import find_container
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, RawStream, Upgraded
 from swarmlet.api.http.forwarding import forward
 from swarmlet.api.http.rights import Right
 from swarmlet.engine.errors import NoSuch
+from swarmlet.http.exchange import Answer, ApiError, RawStream, Upgraded
 from swarmlet.model import NodeId
 from swarmlet.network.sockets import bound_addresses, connect_inside, own_addresses
 from swarmlet.streams.splice import splice

@@ -37,7 +37,7 @@ from swarmlet.api.convert.containers import (
 )
 from swarmlet.api.convert.images import write_used_manifest
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import (
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     Send,

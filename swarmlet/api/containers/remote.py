@@ -15,10 +15,10 @@ from urllib.parse import quote
 from swarmlet.api.backend import LocalState
 from swarmlet.api.containers.lookup import find_container
 from swarmlet.api.http.call import Call, Handler
-from swarmlet.api.http.exchange import Answer, ApiError, Response
 from swarmlet.api.http.forwarding import forward, look_at_leader
-from swarmlet.api.http.upstream import FORWARDED
 from swarmlet.engine.errors import NoSuch
+from swarmlet.http.exchange import Answer, ApiError, Response
+from swarmlet.http.upstream import FORWARDED
 from swarmlet.model import NodeId, Role
 from swarmlet.model.identifiers import is_row_of
 

@@ -9,10 +9,10 @@ from contextlib import suppress
 
 import trio
 
-from swarmlet.api.http.exchange import ApiError, RawStream
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
 from swarmlet.docker.multiplexing import HEADER, STDERR, STDOUT
 from swarmlet.files.malloc import give_back_gaps
+from swarmlet.http.exchange import ApiError, RawStream
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.state import ExitStatus
 from swarmlet.util.records import dataclass

@@ -17,7 +17,7 @@ from swarmlet.api.containers.queries import listed_ids
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.stats import write_stats
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import (
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     Send,

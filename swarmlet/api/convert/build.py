@@ -15,12 +15,12 @@ from typing import Any
 from swarmlet.api.convert.create import check_ulimits, read_extra_hosts, read_group
 from swarmlet.api.convert.limits import read_first_limits
 from swarmlet.api.convert.options import ULIMITS
-from swarmlet.api.http.exchange import ApiError, Query
 from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.build.request import BuildRequest, CachePlace, read_cache_place
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import ApiError, Query
 from swarmlet.images.catalog import read_new_name
 from swarmlet.images.errors import BadReference
 from swarmlet.images.manifest import Platform, read_platforms

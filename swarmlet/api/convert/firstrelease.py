@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from swarmlet.api.convert.hostconfigspelling import USUALLY_EMPTY
-from swarmlet.api.http.exchange import Request
 from swarmlet.docker.omitempty import BELOW
+from swarmlet.http.exchange import Request
 
 Fillings = Mapping[str, Any]
 

@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 from swarmlet.api.distribution.repositories import Repository
 from swarmlet.api.distribution.server import Registry
-from swarmlet.api.http.exchange import Answer, ApiError, Request, Response
+from swarmlet.http.exchange import Answer, ApiError, Request, Response
 from swarmlet.images.errors import ImageError, ImageNotFound, RegistryDenied
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.peers import find_image

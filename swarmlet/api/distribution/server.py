@@ -13,8 +13,10 @@ from typing import Any, Final, TypeAlias
 from urllib.parse import quote, unquote
 
 from swarmlet.api.distribution.repositories import Repositories, Repository
-from swarmlet.api.http.basicauth import has_login
-from swarmlet.api.http.exchange import (
+from swarmlet.api.http.router import image_status
+from swarmlet.docker.localauth import REGISTRY_AUTH
+from swarmlet.http.basicauth import has_login
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     Headers,
@@ -23,8 +25,6 @@ from swarmlet.api.http.exchange import (
     Send,
     Streamed,
 )
-from swarmlet.api.http.router import image_status
-from swarmlet.docker.localauth import REGISTRY_AUTH
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document
 from swarmlet.images.errors import (
     BadManifest,

@@ -24,7 +24,9 @@ from swarmlet.api.host.images import TAR_STREAM, save_built
 from swarmlet.api.host.progress import JSON_STREAM, drain, json_line
 from swarmlet.api.host.prunefilters import parse_until, read_prune_filters, tell_prune
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import (
+from swarmlet.api.http.rights import Right
+from swarmlet.fields.jsontext import parse_json
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     RawStream,
@@ -35,8 +37,6 @@ from swarmlet.api.http.exchange import (
     as_json,
     json_response,
 )
-from swarmlet.api.http.rights import Right
-from swarmlet.fields.jsontext import parse_json
 
 if TYPE_CHECKING:
     from swarmlet.build.buildkit.control import Control

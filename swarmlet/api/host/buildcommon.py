@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from swarmlet.api.containers.streams import ClientLeft
 from swarmlet.api.host.images import registry_host, tell_of_image
 from swarmlet.api.http.call import ENDED, Call
-from swarmlet.api.http.exchange import Send
 from swarmlet.api.http.router import as_api_error
+from swarmlet.http.exchange import Send
 from swarmlet.util.waiting import leaf_of
 
 if TYPE_CHECKING:

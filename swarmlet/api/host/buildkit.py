@@ -18,13 +18,13 @@ from swarmlet.api.convert.build import IN_SESSION, IN_UPLOAD, read_outputs
 from swarmlet.api.host.buildcommon import known_failure, read_docker_build, tell_built
 from swarmlet.api.host.progress import JSON_STREAM, drain, json_line
 from swarmlet.api.http.call import Call
-from swarmlet.api.http.exchange import Answer, ApiError, Response, Send, Streamed
 from swarmlet.build.buildkit.control import Control, Solving
 from swarmlet.build.buildkit.frontend import read_exporter
 from swarmlet.build.errors import BuildError
 from swarmlet.build.progress import Classic
 from swarmlet.build.request import BuildRequest
 from swarmlet.grpc.connection import Status
+from swarmlet.http.exchange import Answer, ApiError, Response, Send, Streamed
 from swarmlet.util.waiting import wait_any
 
 

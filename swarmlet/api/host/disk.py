@@ -21,12 +21,12 @@ from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_p
 from swarmlet.api.host.removedtasks import wait_departed
 from swarmlet.api.host.volumes import measured_volumes
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, json_object_response, json_response
 from swarmlet.api.http.filters import Filters, wants_true
 from swarmlet.api.http.rights import Right
 from swarmlet.docker.times import timestamp
 from swarmlet.docker.wellknown import KIND
 from swarmlet.engine.errors import LocalError, NoSuch
+from swarmlet.http.exchange import Answer, ApiError, json_object_response, json_response
 from swarmlet.images.usage import ImageSummary
 from swarmlet.runtime.failures import RuntimeFailure
 

@@ -30,7 +30,11 @@ from swarmlet.api.host.progress import Say, progress
 from swarmlet.api.host.prunefilters import parse_until
 from swarmlet.api.host.removedtasks import wait_departed
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import (
+from swarmlet.api.http.filters import Filters, matches_labels, parse_filters, wants_true
+from swarmlet.api.http.rights import Right
+from swarmlet.fields.jsontext import parse_json
+from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     Response,
@@ -40,10 +44,6 @@ from swarmlet.api.http.exchange import (
     json_response,
     with_warning,
 )
-from swarmlet.api.http.filters import Filters, matches_labels, parse_filters, wants_true
-from swarmlet.api.http.rights import Right
-from swarmlet.fields.jsontext import parse_json
-from swarmlet.fields.reader import Fields
 from swarmlet.images.catalog import ANY_USER, ENTRIES_MAX, ImageRecord, is_pinned
 from swarmlet.images.config import moment_of
 from swarmlet.images.errors import (

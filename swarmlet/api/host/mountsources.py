@@ -12,13 +12,13 @@ import trio
 
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, json_response
 from swarmlet.api.http.rights import Right
 from swarmlet.engine.volumes.fileservers import touch, wait_for_servers
 from swarmlet.engine.volumes.mounts import missing_disk
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, json_response
 from swarmlet.util.unusable import BadVolume
 
 PATH = "/swarmlet/mounts"

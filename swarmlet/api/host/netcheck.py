@@ -18,9 +18,9 @@ from urllib.parse import urlencode
 
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.http.call import Call, Handler, Route
-from swarmlet.api.http.exchange import Answer, ApiError, json_response
 from swarmlet.api.http.forwarding import forward
 from swarmlet.api.http.rights import Right
+from swarmlet.http.exchange import Answer, ApiError, json_response
 from swarmlet.model import NodeId
 from swarmlet.network.interfaces import advice_for_lost
 from swarmlet.util.waiting import Stopped, run_unless

@@ -39,18 +39,6 @@ from swarmlet.api.convert.network import (
 )
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
 from swarmlet.api.http.call import Call, Handler, Route
-from swarmlet.api.http.exchange import (
-    Answer,
-    ApiError,
-    Body,
-    Response,
-    Upgraded,
-    error_response,
-    gathered,
-    json_list_response,
-    json_response,
-    with_warning,
-)
 from swarmlet.api.http.filters import (
     Filters,
     check_values,
@@ -68,6 +56,18 @@ from swarmlet.engine.errors import Forbidden, NoSuch, not_connected
 from swarmlet.engine.records import BUILT_IN, DEFAULT_NETWORK
 from swarmlet.engine.taskids import TASK_ID
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import (
+    Answer,
+    ApiError,
+    Body,
+    Response,
+    Upgraded,
+    error_response,
+    gathered,
+    json_list_response,
+    json_response,
+    with_warning,
+)
 from swarmlet.manager.errors import Conflicting, ControlError, NotFound, Unavailable
 from swarmlet.model import Role
 from swarmlet.model.subnets import length_of

@@ -9,8 +9,8 @@ from typing import Any, TypeAlias
 import trio
 
 from swarmlet.api.http.call import Call
-from swarmlet.api.http.exchange import Answer, ApiError, Send, Streamed, as_json
 from swarmlet.api.http.router import as_api_error
+from swarmlet.http.exchange import Answer, ApiError, Send, Streamed, as_json
 
 JSON_STREAM = (("Content-Type", "application/json"),)
 #: Seconds between two reports of a pull's progress.

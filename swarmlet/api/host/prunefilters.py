@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from swarmlet.api.http.call import Call
-from swarmlet.api.http.exchange import ApiError, Query
 from swarmlet.api.http.filters import Filters, matches_labels, parse_filters
 from swarmlet.docker.times import parse_timestamp
 from swarmlet.fields.errors import SpecError
+from swarmlet.http.exchange import ApiError, Query
 from swarmlet.util.numerals import parse_duration
 
 PRUNE_FILTERS = ("label", "label!", "until")

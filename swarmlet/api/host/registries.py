@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any
 from swarmlet.api.host.images import read_asked_name, read_asked_platform, tell_of_image
 from swarmlet.api.host.progress import Say, progress
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import (
+from swarmlet.api.http.filters import parse_filters, wants_true
+from swarmlet.api.http.rights import Right
+from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     json_response,
 )
-from swarmlet.api.http.filters import parse_filters, wants_true
-from swarmlet.api.http.rights import Right
-from swarmlet.fields.reader import Fields
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import (
     ImageNotFound,

@@ -16,7 +16,7 @@ from swarmlet.api.backend import Event, LocalNode, LocalState
 from swarmlet.api.containers.queries import container_counts
 from swarmlet.api.convert.plugins import PLUGINS
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import (
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     Response,

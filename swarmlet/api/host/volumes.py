@@ -16,16 +16,6 @@ from swarmlet.api.host.batches import in_turns
 from swarmlet.api.host.prunefilters import may_prune, tell_prune
 from swarmlet.api.host.removedtasks import wait_departed
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import (
-    Answer,
-    ApiError,
-    Response,
-    Send,
-    Streamed,
-    json_object_response,
-    json_response,
-    with_warning,
-)
 from swarmlet.api.http.filters import (
     Filters,
     matches_exactly,
@@ -43,6 +33,16 @@ from swarmlet.engine.volumes.mounts import volume_in_place
 from swarmlet.engine.volumes.options import DRIVER, check_driver, masked
 from swarmlet.engine.volumes.populate import is_empty, settle
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import (
+    Answer,
+    ApiError,
+    Response,
+    Send,
+    Streamed,
+    json_object_response,
+    json_response,
+    with_warning,
+)
 from swarmlet.runtime.diskusage import measure_trees
 from swarmlet.util.unusable import BadVolume
 

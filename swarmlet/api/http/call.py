@@ -12,8 +12,8 @@ import trio
 from swarmlet.api.backend import Control, LocalNode
 from swarmlet.api.containers.exectable import ExecTable
 from swarmlet.api.containers.projects import Projects
-from swarmlet.api.http.exchange import REQUEST_HEADER, Answer, Request
 from swarmlet.api.http.rights import Right
+from swarmlet.http.exchange import REQUEST_HEADER, Answer, Request
 from swarmlet.manager.errors import Unavailable
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.util.records import dataclass

@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import TypeAlias
 
-from swarmlet.api.http.exchange import ApiError, Query
 from swarmlet.docker.regexps import BadExpression, matching
 from swarmlet.fields.jsontext import parse_json
+from swarmlet.http.exchange import ApiError, Query
 
 Filters: TypeAlias = Mapping[str, tuple[str, ...]]
 

@@ -13,7 +13,8 @@ from typing import Any
 import trio
 
 from swarmlet.api.backend import ELECTION_SECONDS, LocalNode, LocalState, LocalStatus
-from swarmlet.api.http.exchange import (
+from swarmlet.api.http.idempotency import Tries
+from swarmlet.http.exchange import (
     WHOLE_BYTES_MAX,
     Answer,
     ApiError,
@@ -26,8 +27,7 @@ from swarmlet.api.http.exchange import (
     Upgraded,
     values_of,
 )
-from swarmlet.api.http.idempotency import Tries
-from swarmlet.api.http.upstream import (
+from swarmlet.http.upstream import (
     CALL_ROUND_TRIPS,
     FORWARDED,
     Broken,

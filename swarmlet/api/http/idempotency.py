@@ -17,7 +17,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from swarmlet.api.http.call import Call
-from swarmlet.api.http.exchange import (
+from swarmlet.http.exchange import (
     REQUEST_HEADER,
     Answer,
     ApiError,

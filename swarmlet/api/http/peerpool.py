@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 import trio
 
-from swarmlet.api.http.exchange import RawStream
-from swarmlet.api.http.upstream import Broken, Reusable, Upstream
+from swarmlet.http.exchange import RawStream
+from swarmlet.http.upstream import Broken, Reusable, Upstream
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
 from swarmlet.streams.tcp import allow_pause, has_arrived, round_trip

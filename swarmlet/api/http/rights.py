@@ -25,7 +25,7 @@ import enum
 from typing import TypeAlias
 
 from swarmlet.api.backend import LocalState, LocalStatus
-from swarmlet.api.http.exchange import Peer
+from swarmlet.http.exchange import Peer
 from swarmlet.model import Role
 from swarmlet.util.records import dataclass
 

@@ -28,7 +28,11 @@ from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.exectable import ExecTable
 from swarmlet.api.containers.projects import Projects
 from swarmlet.api.http.call import ENDS, Call, Handler, OnAnyManager, Route
-from swarmlet.api.http.exchange import (
+from swarmlet.api.http.forwarding import forward
+from swarmlet.api.http.idempotency import Once, Tries
+from swarmlet.api.http.rights import Forward, Refuse, Right, Serve, decide
+from swarmlet.engine.errors import LocalError, Taken
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     Request,
@@ -38,11 +42,7 @@ from swarmlet.api.http.exchange import (
     error_response,
     maybe_old,
 )
-from swarmlet.api.http.forwarding import forward
-from swarmlet.api.http.idempotency import Once, Tries
-from swarmlet.api.http.rights import Forward, Refuse, Right, Serve, decide
-from swarmlet.api.http.upstream import FORWARDED
-from swarmlet.engine.errors import LocalError, Taken
+from swarmlet.http.upstream import FORWARDED
 from swarmlet.images.errors import (
     AmbiguousImage,
     BadArchive,

@@ -18,7 +18,7 @@ from pathlib import Path
 from overlay import netlink, netns
 from overlay.naming import VXLAN, holds_bridge
 from overlay.rtnetlink import NetlinkSocket
-from swarmlet.api.client import Client, ClientError
+from swarmlet.client.sync import Client, ClientError
 from swarmlet.runtime.mounttable import file_system_of, read_mountinfo
 from swarmlet.setup.doctor import traffic
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature

@@ -8,7 +8,7 @@ import shlex
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from swarmlet.cli.parsing import parse_duration
+from swarmlet.docker.parsing import parse_duration
 from swarmlet.docker.units import NO, YES, parse_size
 from swarmlet.model.podnames import DOMAIN
 from swarmlet.stack.document import Items, Spot

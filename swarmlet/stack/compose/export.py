@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Any
 
 from swarmlet.api.convert.network import ASKED
-from swarmlet.cli.parsing import NANOSECONDS
+from swarmlet.docker.parsing import NANOSECONDS
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NAMESPACE
 from swarmlet.model.networkoptions import LAN_MODES

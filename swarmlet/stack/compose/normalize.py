@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from swarmlet.cli.parsing import parse_publish
+from swarmlet.docker.parsing import parse_publish
 from swarmlet.stack.document import Findings, Items, Map, Place, Spot, text_of
 
 REMOTE = re.compile(r"[a-z+]+://|git@|github\.com/")

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from fnmatch import fnmatchcase
 from typing import Any
 
-from swarmlet.cli.parsing import device_text, parse_bandwidth, parse_cpus, parse_restart
+from swarmlet.docker.parsing import device_text, parse_bandwidth, parse_cpus, parse_restart
 from swarmlet.docker.units import parse_size
 from swarmlet.model import OUTSIDE
 from swarmlet.stack.compose.container import (

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import field, replace
 from typing import Any
 
-from swarmlet.cli.parsing import parse_env_file
+from swarmlet.docker.parsing import parse_env_file
 from swarmlet.files.textfiles import decode
 from swarmlet.model.networkoptions import LAN_MODES
 from swarmlet.stack.compose.container import encode

@@ -15,7 +15,7 @@ from typing import Any
 
 from swarmlet.addons.ingress.routes import LABEL, Route, read_routes
 from swarmlet.api.convert.network import ASKED
-from swarmlet.cli.parsing import NANOSECONDS
+from swarmlet.docker.parsing import NANOSECONDS
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.values import split_user
 from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED

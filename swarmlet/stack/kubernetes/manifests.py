@@ -18,7 +18,7 @@ from decimal import Decimal
 from typing import Any
 
 from swarmlet.addons.ingress.routes import LABEL as ROUTES
-from swarmlet.cli.parsing import NANOSECONDS
+from swarmlet.docker.parsing import NANOSECONDS
 from swarmlet.model import NAMESPACE
 from swarmlet.model.devices import is_own
 from swarmlet.model.podnames import DOMAIN

@@ -9,7 +9,7 @@ from decimal import Decimal, InvalidOperation
 from typing import Any
 from urllib.parse import quote
 
-from swarmlet.cli.parsing import NANOSECONDS
+from swarmlet.docker.parsing import NANOSECONDS
 from swarmlet.model import ACCESS, ALL, CONTAINER_NAME, ORDINAL, TEMPLATED
 from swarmlet.model.secretenv import NO_FILE, placeholder
 from swarmlet.model.specs import IMAGE_USER

@@ -7,7 +7,7 @@ import string
 from typing import Any
 from urllib.parse import quote
 
-from swarmlet.cli.parsing import NANOSECONDS
+from swarmlet.docker.parsing import NANOSECONDS
 from swarmlet.stack.document import Spot
 from swarmlet.util.numerals import is_number
 

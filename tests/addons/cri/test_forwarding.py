@@ -10,8 +10,8 @@ from trio.testing import lockstep_stream_pair, wait_all_tasks_blocked
 
 from swarmlet.addons.cri.spdy import RST_STREAM, Data, Session
 from swarmlet.addons.cri.streaming import SpdyForwarding
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.http.exchange import RawStream
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.http.exchange import RawStream
 
 PIECE = b"x" * 1000
 #: The status of RST_STREAM by which a client gives a stream up.

@@ -14,7 +14,7 @@ from swarmlet.addons.cri import convert, runtime
 from swarmlet.addons.cri.logs import Logs
 from swarmlet.addons.cri.messages import MESSAGES
 from swarmlet.addons.cri.streaming import Offer, Streaming
-from swarmlet.api.client import Refused, Unreachable
+from swarmlet.client.sync import Refused, Unreachable
 from tests.addons.cri.test_logs import FIRST, Ended
 from tests.addons.cri.test_runtime import Node
 

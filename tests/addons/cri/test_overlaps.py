@@ -18,8 +18,8 @@ from swarmlet.addons.cri.logs import Logs
 from swarmlet.addons.cri.messages import MESSAGES
 from swarmlet.addons.cri.server import code_of
 from swarmlet.addons.cri.streaming import Offer, Streaming
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.client import ClientError, Refused
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import ClientError, Refused
 from swarmlet.grpc.connection import Code, Status
 from tests.addons.cri.test_runtime import POD
 from tests.engine.box import box

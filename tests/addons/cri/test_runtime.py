@@ -13,8 +13,8 @@ from swarmlet.addons.cri import runtime
 from swarmlet.addons.cri.convert import config_of
 from swarmlet.addons.cri.logs import Logs
 from swarmlet.addons.cri.messages import LOCALHOST, MESSAGES, Namespaced
-from swarmlet.api.client import Refused
 from swarmlet.api.convert.create import read_create
+from swarmlet.client.sync import Refused
 from swarmlet.engine.hostfiles import resolv_conf
 from swarmlet.engine.names import is_name
 from swarmlet.engine.spec import capabilities_of

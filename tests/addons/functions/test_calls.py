@@ -9,8 +9,8 @@ import trio
 import trio.testing
 
 from swarmlet.addons.functions.invoker import Calls
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.client import Refused
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import Refused
 
 SERVICE = {
     "ID": "1",

@@ -20,11 +20,11 @@ from swarmlet.addons.functions.invoker import FRESH_SECONDS, LOOK_SECONDS, Calls
 from swarmlet.addons.functions.queue import Queue, Waiting
 from swarmlet.addons.functions.scaling import USED, Used
 from swarmlet.addons.functions.system import Administration
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.client import Refused, Unreachable
-from swarmlet.api.http.connections import CLIENTS_PER_USER_MAX
-from swarmlet.api.http.exchange import Body, Query, Relayed, Request, Response
 from swarmlet.cli.main import run
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import Refused, Unreachable
+from swarmlet.http.connections import CLIENTS_PER_USER_MAX
+from swarmlet.http.exchange import Body, Query, Relayed, Request, Response
 from tests.addons.ingress.daemons import LOSS_SECONDS, Pretended
 
 

@@ -7,8 +7,8 @@ from typing import Any
 import trio
 from trio.testing import memory_stream_pair
 
-from swarmlet.api.client import Refused
-from swarmlet.api.http.exchange import RawStream
+from swarmlet.client.sync import Refused
+from swarmlet.http.exchange import RawStream
 
 #: Until a daemon gives up on a leader or a node.
 LOSS_SECONDS = 5.0

@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from swarmlet.addons.ingress.certificates import read_hosts
 from swarmlet.addons.ingress.sni import Handshakes
-from swarmlet.api.http.exchange import Request, Response
-from swarmlet.api.http.listeners import serve_http
+from swarmlet.http.exchange import Request, Response
+from swarmlet.http.listeners import serve_http
 from tests.addons.ingress.pairs import pair, pair_of
 from tests.identity.damage import each_damaged
 

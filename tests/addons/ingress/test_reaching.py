@@ -13,10 +13,10 @@ from swarmlet.addons.ingress import proxy
 from swarmlet.addons.ingress.proxy import Ingress
 from swarmlet.addons.ingress.sni import Handshakes
 from swarmlet.addons.ingress.table import FRESH_SECONDS, PATIENCE_SECONDS, Table
-from swarmlet.api.asyncclient import AVOID_SECONDS, Connector, Daemon
-from swarmlet.api.client import Refused
-from swarmlet.api.http.exchange import Body, Headers, Query, Relayed, Request, Send
-from swarmlet.api.http.upstream import Broken
+from swarmlet.client.asyncclient import AVOID_SECONDS, Connector, Daemon
+from swarmlet.client.sync import Refused
+from swarmlet.http.exchange import Body, Headers, Query, Relayed, Request, Send
+from swarmlet.http.upstream import Broken
 from tests.addons.ingress.daemons import LOSS_SECONDS, Pretended
 
 

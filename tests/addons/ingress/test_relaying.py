@@ -19,10 +19,10 @@ from swarmlet.addons.functions.gateway import Gateway
 from swarmlet.addons.ingress import proxy
 from swarmlet.addons.ingress.proxy import Ingress
 from swarmlet.addons.ingress.sni import Handshakes
-from swarmlet.api.asyncclient import Daemon
-from swarmlet.api.http import reverseproxy
-from swarmlet.api.http.exchange import RawStream
-from swarmlet.api.http.listeners import serve_http
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.http import reverseproxy
+from swarmlet.http.exchange import RawStream
+from swarmlet.http.listeners import serve_http
 from swarmlet.util.httpstream import FAULTS, ClientStream
 from tests.lab.connections import reset
 from tests.lab.waiting import eventually

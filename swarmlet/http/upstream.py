@@ -13,8 +13,8 @@ from typing import Any
 import h11
 import trio
 
-from swarmlet.api.http.exchange import Body, Headers, RawStream, values_of
 from swarmlet.fields.jsontext import parse_json
+from swarmlet.http.exchange import Body, Headers, RawStream, values_of
 from swarmlet.util.httpstream import FAULTS, ClientStream, read_headers, write_headers
 from swarmlet.util.records import dataclass
 

@@ -27,8 +27,8 @@ from typing import TypeAlias
 import h11
 import trio
 
-from swarmlet.api.http.connections import wait_to_leave
-from swarmlet.api.http.exchange import (
+from swarmlet.http.connections import wait_to_leave
+from swarmlet.http.exchange import (
     Answer,
     ApiError,
     Body,

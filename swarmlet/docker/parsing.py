@@ -1,6 +1,6 @@
 """What users write in flags, as the JSON of the Docker API: ports, mounts, sizes, durations.
 
-Pure. Raises ValueError with what is wrong and what it should look like; main.py's Parsed turns that
+Pure. Raises ValueError with what is wrong and what it should look like; the command line turns that
 into a usage error with the name of the flag.
 """
 

@@ -13,10 +13,10 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.api.http import serving
-from swarmlet.api.http.connections import Clients
-from swarmlet.api.http.exchange import Answer, Peer, Request, Response, json_response
-from swarmlet.api.http.listeners import serve_http, serve_peer, serve_tcp, serve_unix
+from swarmlet.http import serving
+from swarmlet.http.connections import Clients
+from swarmlet.http.exchange import Answer, Peer, Request, Response, json_response
+from swarmlet.http.listeners import serve_http, serve_peer, serve_tcp, serve_unix
 from swarmlet.model import Role
 from tests.api.fake import H1
 from tests.api.test_http import Wire, echo
@@ -74,8 +74,8 @@ async def test_a_client_may_leave_before_it_hears_that_it_needs_tls() -> None:
 
 async def test_who_is_refused_by_tls_may_end_its_request(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else it would tell its user of a broken pipe, and not of the reason."""
-    monkeypatch.setattr("swarmlet.api.http.serving.LINGER_SECONDS", PATIENCE)
-    monkeypatch.setattr("swarmlet.api.http.listeners.HANDSHAKE_SECONDS", PATIENCE)
+    monkeypatch.setattr("swarmlet.http.serving.LINGER_SECONDS", PATIENCE)
+    monkeypatch.setattr("swarmlet.http.listeners.HANDSHAKE_SECONDS", PATIENCE)
     async with (
         listening(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)) as port,
         await trio.open_tcp_stream("127.0.0.1", port) as client,
@@ -108,7 +108,7 @@ async def test_a_client_of_tls_1_2_is_served() -> None:
 async def test_only_known_clients_may_pause_for_long_in_an_upload(
     who: str, status: int, nursery: trio.Nursery, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmlet.api.http.serving.BODY_SECONDS", 0)
+    monkeypatch.setattr("swarmlet.http.serving.BODY_SECONDS", 0)
     client: trio.abc.Stream
     if who == "local":
         client = await trio.open_unix_socket(await nursery.start(serve_unix, tmp_path / "s", echo))
@@ -152,7 +152,7 @@ async def test_a_refused_upload_may_go_on_for_a_moment_before_the_output_ends(
 async def test_without_its_groups_the_socket_has_that_of_a_setgid_folder(
     tmp_path, monkeypatch, nursery
 ):
-    monkeypatch.setattr("swarmlet.api.http.listeners.SOCKET_GROUPS", ())
+    monkeypatch.setattr("swarmlet.http.listeners.SOCKET_GROUPS", ())
     os.chown(tmp_path, -1, 4242)
     tmp_path.chmod(0o2770)
     assert (await nursery.start(serve_unix, tmp_path / "s", echo)).stat().st_gid == 4242

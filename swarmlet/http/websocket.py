@@ -8,7 +8,7 @@ import hashlib
 
 import trio
 
-from swarmlet.api.http.exchange import ApiError, Headers, RawStream, Request
+from swarmlet.http.exchange import ApiError, Headers, RawStream, Request
 
 _MAGIC = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _TEXT, _BINARY, _CLOSE, _PING, _PONG = 1, 2, 8, 9, 10  # 0: the rest of a message

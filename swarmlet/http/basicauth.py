@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import hmac
 
-from swarmlet.api.http.exchange import Request
+from swarmlet.http.exchange import Request
 
 
 def has_login(request: Request, user: str, password: str) -> bool:

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmlet.cli import parsing
 from swarmlet.cli.container import moment
-from swarmlet.cli.parsing import (
+from swarmlet.docker import parsing
+from swarmlet.docker.parsing import (
     complete_variable,
     parse_cpus,
     parse_duration,

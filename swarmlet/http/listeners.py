@@ -25,15 +25,17 @@ from typing import Final
 
 import trio
 
-from swarmlet.api.http.connections import (
+from swarmlet.files.textfiles import certificates
+from swarmlet.files.tlskeys import load_pair
+from swarmlet.http.connections import (
     CLIENTS_MAX,
     CLIENTS_PER_USER_MAX,
     Client,
     Clients,
     Entrance,
 )
-from swarmlet.api.http.exchange import Answer, Peer, Relayed, Request, error_response
-from swarmlet.api.http.serving import (
+from swarmlet.http.exchange import Answer, Peer, Relayed, Request, error_response
+from swarmlet.http.serving import (
     CLOSE_SECONDS,
     GONE,
     Respond,
@@ -42,8 +44,6 @@ from swarmlet.api.http.serving import (
     linger,
     serve_stream,
 )
-from swarmlet.files.textfiles import certificates
-from swarmlet.files.tlskeys import load_pair
 from swarmlet.model import Role
 from swarmlet.streams.addresses import is_loopback, without_port
 from swarmlet.streams.tcp import accept_all, keep_alive

@@ -15,8 +15,8 @@ from typing import NamedTuple, TypeAlias
 
 import trio
 
-from swarmlet.api.http.exchange import Begin, Headers, Request, values_of
-from swarmlet.api.http.upstream import Broken, Head, Upstream, end_to_end
+from swarmlet.http.exchange import Begin, Headers, Request, values_of
+from swarmlet.http.upstream import Broken, Head, Upstream, end_to_end
 from swarmlet.util.waiting import leaf_of
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from _socket import AF_UNIX, SOCK_STREAM, socket
 
-from swarmlet.api.plainhttp import PIECE_BYTES, Answer, BrokenAnswer, Connection
+from swarmlet.client.plainhttp import PIECE_BYTES, Answer, BrokenAnswer, Connection
 from swarmlet.util.plainjson import dumps, loads
 
 TYPE_CHECKING = False

@@ -7,9 +7,9 @@ from contextlib import ExitStack
 
 import trio
 
-from swarmlet.api.http import connections
-from swarmlet.api.http.exchange import Response, Streamed
-from swarmlet.api.http.listeners import serve_unix
+from swarmlet.http import connections
+from swarmlet.http.exchange import Response, Streamed
+from swarmlet.http.listeners import serve_unix
 
 CROWD, OTHER = 1, 2
 

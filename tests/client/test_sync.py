@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.api import client
-from swarmlet.api.client import Client, ClientError, Refused, Unreachable
+from swarmlet.client import sync as client
+from swarmlet.client.sync import Client, ClientError, Refused, Unreachable
 
 
 @contextmanager

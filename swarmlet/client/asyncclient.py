@@ -13,7 +13,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.api.client import (
+from swarmlet.client.sync import (
     ANSWER_SECONDS,
     Refused,
     Unreachable,
@@ -22,8 +22,8 @@ from swarmlet.api.client import (
     target_of,
     unreachable,
 )
-from swarmlet.api.http.exchange import Body, Headers, RawStream
-from swarmlet.api.http.upstream import Broken, Head, Upstream
+from swarmlet.http.exchange import Body, Headers, RawStream
+from swarmlet.http.upstream import Broken, Head, Upstream
 
 JSON = (("Content-Type", "application/json"),)
 

@@ -7,8 +7,8 @@ import trio
 import trio.testing
 
 from swarmlet.api.containers.streams import ClientLeft, Wanted, carry
-from swarmlet.api.http.exchange import RawStream
-from swarmlet.api.http.websocket import WebSocketStream
+from swarmlet.http.exchange import RawStream
+from swarmlet.http.websocket import WebSocketStream
 from swarmlet.runtime.sessions import Session
 
 MASK = bytes(4)
