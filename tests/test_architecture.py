@@ -52,7 +52,9 @@ MAY_IMPORT = {
 }
 #: These packages, and any module whose docstring says "Pure", only decide. So they import nothing
 #: that sees the clock, chance or the kernel.
-PURE = "swarmlet/fields/", "swarmlet/api/convert/", "swarmlet/stack/"
+PURE = tuple(
+    f"swarmlet/{one}/" for one in ("fields", "api/convert", "stack/compose", "stack/kubernetes")
+)
 IMPURE = {"trio", "time", "socket", "os", "subprocess", "threading", "logging", "secrets"}
 
 SOURCES = [p for package in ("raft", "overlay", "swarmlet") for p in (ROOT / package).rglob("*.py")]
@@ -112,6 +114,15 @@ def test_imports_point_down() -> None:
             if theirs is not None and theirs not in allowed and not is_part:
                 faults.append(f"{path}: {mine} may not import {module}")
     assert faults == []
+
+
+def test_nothing_imports_the_command_line_and_addons_use_only_the_client() -> None:
+    """The daemon and the add-ons can call whatever a command can."""
+    parts = {
+        name: {part.partition(".")[0] for part in it.split()} for name, it in MAY_IMPORT.items()
+    }
+    assert [name for name, allowed in parts.items() if "cli" in allowed] == []
+    assert not parts["addons"] & {"api", "daemon", "manager", "agent", "engine"}
 
 
 def test_pure_modules_import_nothing_that_acts() -> None:

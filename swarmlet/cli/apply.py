@@ -3,35 +3,21 @@
 from __future__ import annotations
 
 import os
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from swarmlet.addons.ingress.routes import LABEL as ROUTES
 from swarmlet.cli.app import App, Failure, Misuse, progress
 from swarmlet.cli.declare import command, option, pass_app, refused_option
-from swarmlet.cli.deploying import (
-    Deployment,
-    deploy_options,
-    earlier_of,
-    look_around,
-    survey,
-)
+from swarmlet.cli.deployment import ShownDeployment, deploy_options
 from swarmlet.cli.secret import read_content
-from swarmlet.cli.stackplan import CREATE, Change, named
 from swarmlet.stack.document import Finding, Findings, Unreadable
-from swarmlet.stack.kubernetes.configmaps import CONFIG_MAP, FILE
-from swarmlet.stack.kubernetes.manifests import read_manifests
-from swarmlet.stack.kubernetes.partial import with_kept
-from swarmlet.stack.labels import FIRST_NAME
+from swarmlet.stack.survey import survey_manifests
 from swarmlet.stack.yamlfile import read_documents
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from swarmlet.stack.compose.translate import Stack
 
 KINDS = (".yaml", ".yml", ".json")
-OBJECTS = {"config": "ConfigMap", "secret": "Secret"}
 
 
 @command()
@@ -76,49 +62,22 @@ def apply(
             documents += read_documents(read_content(path), path)
         except Unreadable as exc:
             findings.add(exc.finding)
-    present = look_around(app, filters={"label": [CONFIG_MAP]})
-    specs = {name: row["Spec"] for name, row in present.service.items()}
-    earlier = replace(earlier_of(present), services=specs)
-    stacks = read_manifests(documents, findings, namespace, earlier, prunes=prune)
-    if findings.refusals:
-        raise Failure("\n".join(map(str, findings.refusals)))
-    deployments = []
-    for stack in stacks:
-        rows = {} if prune else present.of_stack("service", stack.name)
-        whole, said = with_kept(stack, {name: named(rows[name]["Spec"], present) for name in rows})
-        wanted, changes = survey(app, whole, prune)
-        if rows.keys() - wanted.services.keys():
-            said += [
-                f"{one} has changed; what uses it and is not in these files keeps the old content "
-                "until it is applied again"
-                for one in _renewed(wanted, changes)
-            ]
-        for line in said:
-            progress(line)
-        deployments.append(Deployment(app, wanted, changes, {**options, "no_build": True}))
+    surveys = survey_manifests(
+        app.client, documents, findings, namespace, prune=prune, note=progress
+    )
+    options["no_build"] = True
+    deployments = [ShownDeployment(app, one.stack, one.changes, options) for one in surveys]
     for deployment in deployments:  # all namespaces are checked before the first one changes
         if plan:
-            deployment.plan()
+            deployment.show_plan()
         else:
             deployment.prepare()
     if not plan:
         for deployment in deployments:
             deployment.run(is_last=deployment is deployments[-1])
-        if any(ROUTES in spec["Labels"] for one in stacks for spec in one.services.values()):
+        if any(survey.has_routes for survey in surveys):
             progress("The hosts of an Ingress answer while `swarmlet ingress serve` runs.")
     _tell_left_out(findings.remarks)
-
-
-def _renewed(stack: Stack, changes: Iterable[Change]) -> list[str]:
-    """The ConfigMaps and Secrets that get another content."""
-    found = set()
-    for change in changes:
-        if change.verb == CREATE and change.kind in OBJECTS:
-            labels = getattr(stack, f"{change.kind}s")[change.name]["Labels"]
-            name = labels.get(CONFIG_MAP) or labels.get(FILE, "").partition("/")[0]
-            if name and FIRST_NAME in labels:
-                found.add(f"{OBJECTS[change.kind]} {name}")
-    return sorted(found)
 
 
 def _files(paths: Iterable[str], recursive: bool) -> Iterator[str]:

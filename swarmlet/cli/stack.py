@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.declare import add_options, argument, command, option, pass_app
-from swarmlet.cli.deploying import IMAGE_OPTIONS, Deployment, deploy_options, survey
+from swarmlet.cli.deployment import IMAGE_OPTIONS, ShownDeployment, deploy_options
 from swarmlet.cli.secret import read_content
 from swarmlet.stack.compose.interpolation import escaped, unfilled
 from swarmlet.stack.compose.loader import PROJECT_NAME, Project, Sources, load
 from swarmlet.stack.compose.translate import Stack, write_stack
 from swarmlet.stack.document import Findings, Unreadable
+from swarmlet.stack.survey import survey
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -67,10 +68,11 @@ def deploy(
 
     swarmlet stack deploy -c compose.yaml shop
     """
-    wanted, changes = survey(app, _read(stack, files, profiles), prune, asks_nodes=True)
-    deployment = Deployment(app, wanted, changes, options)
+    read = _read(stack, files, profiles)
+    wanted, changes = survey(app.client, read, prune=prune, note=progress, asks_nodes=True)
+    deployment = ShownDeployment(app, wanted, changes, options)
     if plan:
-        deployment.plan()
+        deployment.show_plan()
         return
     deployment.prepare()
     deployment.run()
@@ -95,8 +97,11 @@ def diff(
 
     swarmlet stack diff -c compose.yaml shop
     """
-    wanted, changes = survey(app, _read(stack, files, profiles), prune, asks_nodes=True)
-    if Deployment(app, wanted, changes, {**options, "quiet": True}).plan():
+    read = _read(stack, files, profiles)
+    wanted, changes = survey(app.client, read, prune=prune, note=progress, asks_nodes=True)
+    if ShownDeployment(
+        app, wanted, changes, {**options, "quiet": True, "detach": True}
+    ).show_plan():
         raise Failure("")
 
 

@@ -6,8 +6,6 @@ import sys
 from typing import Any
 
 from swarmlet.cli.app import App, Failure, progress
-from swarmlet.cli.deploying import earlier_of, look_around, survey
-from swarmlet.cli.stackplan import CREATE, Present, named, stack_of
 from swarmlet.stack.compose.export import write_compose
 from swarmlet.stack.compose.interpolation import escaped
 from swarmlet.stack.compose.translate import Stack, read_text
@@ -16,6 +14,8 @@ from swarmlet.stack.exportnote import SECTION
 from swarmlet.stack.kubernetes.export import write_manifests
 from swarmlet.stack.kubernetes.manifests import read_manifests
 from swarmlet.stack.origins import take_origins
+from swarmlet.stack.plan import CREATE, Present, named, stack_of
+from swarmlet.stack.survey import earlier_of, look_around, survey
 from swarmlet.stack.yamlfile import read_documents, write_documents
 
 EXPLAINED = "# What Compose cannot say. Only `swarmlet stack deploy` reads it; you may take it out."
@@ -23,7 +23,7 @@ EXPLAINED = "# What Compose cannot say. Only `swarmlet stack deploy` reads it; y
 
 def export_stack(app: App, name: str, output: str, form: str) -> None:
     """Write the file, and say what it does not say. Raises Failure."""
-    present = look_around(app)
+    present = look_around(app.client)
     services = present.of_stack("service", name)
     if not services:
         if name not in present.service:
@@ -67,7 +67,7 @@ def read_compose(_: App, name: str, text: str) -> tuple[list[Stack], Findings]:
 
 def read_kubernetes(app: App, name: str, text: str) -> tuple[list[Stack], Findings]:
     findings = Findings()
-    earlier = earlier_of(look_around(app))
+    earlier = earlier_of(look_around(app.client))
     return read_manifests(read_documents(text.encode(), name), findings, name, earlier), findings
 
 
@@ -76,7 +76,11 @@ def find_lost(app: App, again: tuple[list[Stack], Findings]) -> list[str]:
     stacks, findings = again
     if findings.refusals:
         return [str(finding) for finding in findings.refusals]
-    changes = [change for stack in stacks for change in survey(app, stack, prune=False)[1]]
+    changes = [
+        change
+        for stack in stacks
+        for change in survey(app.client, stack, prune=False, note=progress)[1]
+    ]
     return [
         f"{change.kind} {change.name}: {line}"
         for change in changes

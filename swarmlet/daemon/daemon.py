@@ -20,7 +20,6 @@ import trio
 from overlay.savedsettings import SavedSettings
 from swarmlet import VERSION
 from swarmlet.api.backend import InitRequest, JoinRequest, LocalState, LocalStatus
-from swarmlet.http.listeners import clear_way, open_to_group, serve_local, unix_listener
 from swarmlet.api.server import client_context, make_router, serve_tcp
 from swarmlet.daemon import hostshutdown
 from swarmlet.daemon.config import Settings, address_alone, parse_address, was_in_cluster
@@ -35,6 +34,7 @@ from swarmlet.engine.networks.addressing import pools_of
 from swarmlet.engine.resolvconf import ResolvConfWatcher
 from swarmlet.engine.tasks import TaskController, TaskDetails
 from swarmlet.files.trees import remove_all
+from swarmlet.http.listeners import clear_way, open_to_group, serve_local, unix_listener
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore

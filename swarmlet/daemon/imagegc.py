@@ -9,11 +9,11 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.http.exchange import ApiError
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.daemon.registry import NodeRegistry
 from swarmlet.engine.taskids import TASK_ID
+from swarmlet.http.exchange import ApiError
 from swarmlet.images.errors import ImageError
 from swarmlet.images.eviction import IsElsewhere, is_nearly_full, relieve
 from swarmlet.images.layers import folder_name

@@ -1,29 +1,20 @@
-"""Files that people have, as what the API takes: Compose files and manifests of Kubernetes.
+"""Stacks: turns Compose files and Kubernetes manifests into a swarm's objects, and deploys them.
 
-The life of one file
-    1. yamlfile.py makes a tree of it, in which each value knows its line (document.py).
-    2. interpolation.py puts in the values of variables, schema.py holds it against the Compose
-       Specification's own schema, and normalize.py writes short forms as long ones.
-    3. loader.py does that for each file that is named, included or extended, and loader.py
-       makes one of them.
-    4. translate.py writes networks, secrets, configs and services from it (services.py,
-       container.py), in the words of Docker's API and with Docker's labels (labels.py).
-       services.py warns a service that takes its name for its own address.
-    5. cli/stack.py compares that with what the swarm has, has the leader check it, and sends the
-       difference.
+From a file to running services
+    1. yamlfile.py parses it into a tree in which each value knows its line (document.py).
+    2. compose/ or kubernetes/ translates the tree to a Stack: networks, secrets, configs and
+       services as the API takes them, with Docker's labels (labels.py, origins.py, sidecars.py).
+    3. survey.py reads the swarm's objects and the volumes of its nodes (volumes.py), and plan.py
+       finds the changes.
+    4. apply.py has the leader check them all (checks.py), and then makes them.
 
-Manifests share yamlfile.py and document.py: manifests.py sorts the objects (objects.py) and writes
-services, whose tasks pods.py makes (pods.py, probes.py), and whose names and ports
-services.py adds. partial.py keeps what manifests that are not applied this time gave them
-(origins.py), and volumes.py finds their volumes. objects.py and manifests.py say what a pod does
-not get.
-
-The way back: export.py writes a Compose file of what runs, and export.py manifests
-(export.py, export.py), with an annotation for what they cannot say (exportnote.py).
+compose/export.py and kubernetes/export.py go the other way, with a note for the settings that the
+format cannot express (exportnote.py).
 
 What always holds
-    - Pure: files are read by a function that the caller gives. The daemon imports none of this.
-    - Nothing is dropped in silence. What cannot be kept is a finding with file, line, path and what
-      to write in its place (services.py); all findings come at once.
+    - Nothing here prints or reads a file by itself: the caller passes functions for both. Only
+      steps 3 and 4 call the API.
+    - Nothing is dropped silently. What cannot be kept is reported with its file, line and path, and
+      with what to write in its place. All such findings come at once.
     - For a file that `docker stack deploy` takes, the services are the same as Docker's.
 """

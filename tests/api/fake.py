@@ -29,9 +29,7 @@ from swarmlet.api.backend import (
 )
 from swarmlet.api.convert.task import task_name
 from swarmlet.api.http.call import Route
-from swarmlet.http.exchange import Peer
 from swarmlet.api.http.router import Router
-from swarmlet.http.serving import serve_stream
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
 from swarmlet.build.builder import Builder
 from swarmlet.cluster.assignment import Assignment
@@ -40,6 +38,8 @@ from swarmlet.daemon.events import EventBus
 from swarmlet.engine.engine import Engine
 from swarmlet.engine.spec import config_in
 from swarmlet.engine.tasks import TaskController, TaskDetails
+from swarmlet.http.exchange import Peer
+from swarmlet.http.serving import serve_stream
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.cli.deploying import Deployment
+from swarmlet.cli.deployment import ShownDeployment, StackWatcher
 from swarmlet.client.sync import Client
 from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.fields.errors import SpecError
@@ -113,7 +113,7 @@ def test_changed_secrets_do_not_each_copy_all_services(
         deploy(shell, text, f"-d k{count}")
         Path("pw").write_text("two")
         spy = Mock(wraps=copy)
-        monkeypatch.setattr("swarmlet.cli.stackplan.copy", spy)
+        monkeypatch.setattr("swarmlet.stack.plan.copy", spy)
         out = deploy(shell, text, f"--plan k{count}")[1]
         assert all(f"SecretName=k{count}_s{n}.2" in out for n in range(count))
         return str(spy.deepcopy.call_args_list).count("ContainerSpec")
@@ -325,7 +325,7 @@ def test_a_built_side_car_does_not_keep_the_other_image_from_its_registry(
     text = """services: {web: {image: a},
         side: {build: ., image: me/side, network_mode: 'service:web'}}"""
     deploy(shell, text.replace("image: a", "image: 'a:latest@old'"), "-d --no-build shop")
-    monkeypatch.setattr(Deployment, "_build", lambda *_: None)
+    monkeypatch.setattr(ShownDeployment, "_build", lambda *_: None)
     monkeypatch.setattr(Client, "get", look)
     monkeypatch.setattr(shell.fake.cluster, "update_service", note)
     assert deploy(shell, text, f"-d --resolve-image {resolve} shop")[::2] == (0, "")
@@ -658,7 +658,7 @@ def test_a_deployment_goes_on_with_what_another_has_just_created(
     Path("pw").write_text("one")
     other = WITH_ALL.replace("image: a", f"image: {image}")
     overtake(monkeypatch, "/create", lambda: deploy(shell, other))
-    monkeypatch.setattr(Deployment, "_watch", watch := Mock())
+    monkeypatch.setattr(StackWatcher, "_show", watch := Mock())
     code, out, said = deploy(shell, WITH_ALL, "shop")
     assert (code, "Created" in out, "Updated" in out) == (0, False, image == "b"), said
     watch.assert_called_once_with("shop_web")

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from swarmlet.api.convert.network import read_network_spec, write_asked, write_network
-from swarmlet.cli.stackplan import Present
 from swarmlet.model import Network, NetworkId
 from swarmlet.stack.compose.loader import Sources
 from swarmlet.stack.compose.translate import Stack, read_stack
 from swarmlet.stack.document import Findings, Unreadable
 from swarmlet.stack.exportnote import completed
+from swarmlet.stack.plan import Present
 
 
 def sources(

@@ -14,15 +14,15 @@ from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from swarmlet.api.convert.network import read_network_spec
-from swarmlet.cli.deploying import earlier_of
 from swarmlet.cli.stack_export import FORMS, kubernetes_text
-from swarmlet.cli.stackplan import KEEP, Present, find_changes
 from swarmlet.fields.errors import SpecError
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.document import Findings
 from swarmlet.stack.exportnote import ANNOTATION, SECTION
 from swarmlet.stack.kubernetes.manifests import read_manifests
+from swarmlet.stack.plan import KEEP, Present, find_changes
 from swarmlet.stack.sidecars import all_containers
+from swarmlet.stack.survey import earlier_of
 from swarmlet.stack.yamlfile import read_documents
 from tests.seeds import IS_LONG
 from tests.stack import reading

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from swarmlet.cli.compose import PROGRAM
-from swarmlet.cli.stackplan import differences
 from swarmlet.stack.compose.translate import Stack
+from swarmlet.stack.plan import differences
 from tests.stack.reading import read
 
 COMPOSE = Path(__file__).parents[2] / "build" / "plugins" / PROGRAM

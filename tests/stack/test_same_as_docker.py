@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from swarmlet.cli.stackplan import differences
 from swarmlet.client.sync import Client
+from swarmlet.stack.plan import differences
 from tests.api.fake import H1
 from tests.cli.world import Shell, open_shell
 

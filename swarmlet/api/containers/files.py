@@ -20,6 +20,11 @@ from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.commit import with_given
 from swarmlet.api.host.images import read_asked_name, tell_of_image
 from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.rights import Right
+from swarmlet.engine.errors import NoSuch
+from swarmlet.engine.files.rootfs import Subject
+from swarmlet.engine.spec import as_image
+from swarmlet.engine.tasks import AnyContainer
 from swarmlet.http.exchange import (
     Answer,
     ApiError,
@@ -32,12 +37,7 @@ from swarmlet.http.exchange import (
     json_list_response,
     json_response,
 )
-from swarmlet.api.http.rights import Right
 from swarmlet.http.serving import BODY_SECONDS
-from swarmlet.engine.errors import NoSuch
-from swarmlet.engine.files.rootfs import Subject
-from swarmlet.engine.spec import as_image
-from swarmlet.engine.tasks import AnyContainer
 from swarmlet.images.peers import complete_image
 from swarmlet.images.reference import parse_reference
 from swarmlet.util.waiting import Stopped, run_unless

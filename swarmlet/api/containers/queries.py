@@ -37,15 +37,6 @@ from swarmlet.api.convert.containers import (
 )
 from swarmlet.api.convert.images import write_used_manifest
 from swarmlet.api.http.call import Call, Route
-from swarmlet.http.exchange import (
-    Answer,
-    ApiError,
-    Send,
-    Streamed,
-    Upgraded,
-    json_list_response,
-    json_response,
-)
 from swarmlet.api.http.filters import (
     Filters,
     check_values,
@@ -61,6 +52,15 @@ from swarmlet.engine.errors import NoSuch
 from swarmlet.engine.networks.ports import parse_exposed
 from swarmlet.engine.records import BUILT_IN_IDS, Attachment
 from swarmlet.engine.taskids import TASK_ID, attempt_of, companion_of, is_by_key, undotted, with_key
+from swarmlet.http.exchange import (
+    Answer,
+    ApiError,
+    Send,
+    Streamed,
+    Upgraded,
+    json_list_response,
+    json_response,
+)
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest

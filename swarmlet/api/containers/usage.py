@@ -17,6 +17,9 @@ from swarmlet.api.containers.queries import listed_ids
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.stats import write_stats
 from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.rights import Right
+from swarmlet.engine.errors import NoSuch, not_running
+from swarmlet.engine.usage import Reading, sample
 from swarmlet.http.exchange import (
     Answer,
     ApiError,
@@ -27,9 +30,6 @@ from swarmlet.http.exchange import (
     json_object_response,
     json_response,
 )
-from swarmlet.api.http.rights import Right
-from swarmlet.engine.errors import NoSuch, not_running
-from swarmlet.engine.usage import Reading, sample
 
 # The processes of a container as `ps -ef` shows them, without ps: small hosts have none.
 #

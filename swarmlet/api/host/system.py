@@ -16,15 +16,6 @@ from swarmlet.api.backend import Event, LocalNode, LocalState
 from swarmlet.api.containers.queries import container_counts
 from swarmlet.api.convert.plugins import PLUGINS
 from swarmlet.api.http.call import Call, Route
-from swarmlet.http.exchange import (
-    Answer,
-    ApiError,
-    Response,
-    Send,
-    Streamed,
-    as_json,
-    json_response,
-)
 from swarmlet.api.http.filters import (
     Filters,
     matches_exactly,
@@ -41,6 +32,15 @@ from swarmlet.engine.cdifiles import read_registry
 from swarmlet.engine.host import advice_for, disk_fault
 from swarmlet.engine.networks.addressing import POOLS
 from swarmlet.engine.taskids import LABEL_PREFIX, TASK_ID, dotted, is_by_key
+from swarmlet.http.exchange import (
+    Answer,
+    ApiError,
+    Response,
+    Send,
+    Streamed,
+    as_json,
+    json_response,
+)
 from swarmlet.images import proxies
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import DEFAULT_REGISTRY

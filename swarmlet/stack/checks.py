@@ -7,27 +7,30 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from swarmlet.addons.ingress.certificates import read_hosts
-from swarmlet.cli.app import App
-from swarmlet.cli.stackplan import CREATE, UPDATE, Change
-from swarmlet.client.sync import Refused
+from swarmlet.client.sync import Client, ClientError, Refused
 from swarmlet.model import CERTIFICATE
 from swarmlet.stack.compose.translate import Stack
+from swarmlet.stack.plan import CREATE, UPDATE, Change
 
 #: How a leader of the last release answers. The deployment then finds its faults as it goes.
 UNKNOWN_CALL = "page not found"
 
 
-def ask_leader(app: App, kind: str, body: Any, **options: Any) -> Any:
+class DeployError(ClientError):
+    """A stack cannot be deployed. The message has one line for each reason."""
+
+
+def ask_leader(client: Client, kind: str, body: Any, **options: Any) -> Any:
     """Return the answer of the check for *kind*; None if the leader has none. Raises Refused."""
     try:
-        return app.client.call("POST", f"/swarmlet/check/{kind}", body, **options)
+        return client.call("POST", f"/swarmlet/check/{kind}", body, **options)
     except Refused as exc:
         if exc.status == 404 and UNKNOWN_CALL in str(exc):
             return None
         raise
 
 
-def faults_beside_services(app: App, stack: Stack, change: Change) -> Iterator[str]:
+def faults_beside_services(client: Client, stack: Stack, change: Change) -> Iterator[str]:
     """Why a network, secret or config cannot be what the file says."""
     if (change.kind, change.verb) == ("network", UPDATE):
         yield changed_network(stack, change)
@@ -35,7 +38,7 @@ def faults_beside_services(app: App, stack: Stack, change: Change) -> Iterator[s
         return
     document = getattr(stack, f"{change.kind}s")[change.name]
     try:
-        ask_leader(app, change.kind, document)
+        ask_leader(client, change.kind, document)
         if change.kind == "secret" and CERTIFICATE in document["Labels"]:
             read_hosts(base64.b64decode(document["Data"]))
     except (Refused, ValueError) as exc:

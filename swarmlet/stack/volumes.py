@@ -7,16 +7,16 @@ to use an existing volume is kept to the nodes that have it, by a constraint.
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.cli.app import App, Failure, progress
-from swarmlet.cli.dryrun import ask_leader
-from swarmlet.cli.stackplan import Present, named, stack_of
+from swarmlet.client.sync import Client
 from swarmlet.model.validation import EITHER
+from swarmlet.stack.checks import DeployError, ask_leader
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.labels import project_name
+from swarmlet.stack.plan import Present, named, stack_of
 from swarmlet.stack.sidecars import mounts
 
 Document = dict[str, Any]
@@ -27,8 +27,10 @@ VOLUME_NODES = "swarmlet.stack.volume-nodes"
 NODE = "node.id=="
 
 
-def with_existing_volumes(app: App, stack: Stack, present: Present) -> Stack:
-    """Return *stack* with the names and nodes of the volumes that exist. Raises Failure."""
+def with_existing_volumes(
+    client: Client, stack: Stack, present: Present, note: Callable[[str], None]
+) -> Stack:
+    """Return *stack* with the names and nodes of the volumes that exist. Raises DeployError."""
     users = {name: spec for name, spec in stack.services.items() if _volumes([spec])}
     names = _volumes(users.values())
     external = {name for some in stack.external_volumes.values() for name in some}
@@ -41,7 +43,7 @@ def with_existing_volumes(app: App, stack: Stack, present: Present) -> Stack:
     }
     specs = [named(spec, present) for spec in users.values()]
     asked = {"Names": sorted(names.union(others.values())), "Specs": specs}
-    if not names or (found := ask_leader(app, "volumes", asked)) is None:
+    if not names or (found := ask_leader(client, "volumes", asked)) is None:
         return stack
     nodes = _Nodes(found)
     running = [row["Spec"] for row in present.service.values()]
@@ -59,9 +61,9 @@ def with_existing_volumes(app: App, stack: Stack, present: Present) -> Stack:
         for mount in mounts(services[name], "volume"):
             if mount.get("Source") in renamed:
                 mount["Source"] = renamed[mount["Source"]]
-        _keep_with_volumes(services[name], present.service.get(name), external, nodes)
+        _keep_with_volumes(services[name], present.service.get(name), external, nodes, note)
     taken_over = {name for name in _volumes(services.values()) - ours if nodes.of_compose(name)}
-    _refuse_running_project(app, stack.name, taken_over - external)
+    _refuse_running_project(client, stack.name, taken_over - external)
     return replace(stack, services=services)
 
 
@@ -95,7 +97,11 @@ def _constraints(spec: Mapping[str, Any]) -> list[str]:
 
 
 def _keep_with_volumes(
-    spec: Document, current: Document | None, external: set[str], nodes: _Nodes
+    spec: Document,
+    current: Document | None,
+    external: set[str],
+    nodes: _Nodes,
+    note: Callable[[str], None],
 ) -> None:
     """Add a constraint to *spec* if it could run where one of its existing volumes is not.
 
@@ -114,14 +120,14 @@ def _keep_with_volumes(
             holders = holders | (earlier & nodes.silent) if earlier else set()
         elif volume in external and not holders:
             silent = f" ({nodes.named(nodes.silent)} did not answer)" if nodes.silent else ""
-            raise Failure(
+            raise DeployError(
                 f"volume {volume} is external and on no node{silent}; correct its name, or create "
                 f"it with `swarmlet volume create {volume}` on the node that is to run {name}"
             )
         if not holders or not eligible:
             continue
         if not (allowed := allowed & holders):
-            raise Failure(
+            raise DeployError(
                 f"service {name}: volume {volume} is on {nodes.named(holders)}, where its "
                 "constraints or its other volumes do not let it run; it would start with an empty "
                 "one elsewhere"
@@ -132,15 +138,15 @@ def _keep_with_volumes(
         placement["Constraints"] = [*_constraints(spec), constraint]
         spec["Labels"][VOLUME_NODES] = constraint
         if allowed != earlier:
-            progress(f"{name}: kept on {nodes.named(allowed)}, where its volumes are")
+            note(f"{name}: kept on {nodes.named(allowed)}, where its volumes are")
 
 
-def _refuse_running_project(app: App, stack: str, volumes: set[str]) -> None:
+def _refuse_running_project(client: Client, stack: str, volumes: set[str]) -> None:
     """Two databases on one directory would destroy it."""
-    for row in app.client.get("/containers/json", filters={"label": [PROJECT]}) if volumes else ():
+    for row in client.get("/containers/json", filters={"label": [PROJECT]}) if volumes else ():
         written = {one.get("Name") for one in row.get("Mounts") or () if one.get("RW")}
         if shared := sorted(written & volumes):
-            raise Failure(
+            raise DeployError(
                 f"stack {stack} takes over the volume {shared[0]}, which Compose's container "
                 f"{row['Names'][0].lstrip('/')} still writes to; first run `swarmlet compose "
                 f"-p {row['Labels'][PROJECT]} down`, which keeps the volumes"

@@ -1,0 +1,146 @@
+"""Runs a deployment (stack/apply.py) for `stack deploy` and `apply`, and prints its progress."""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from swarmlet.cli.app import App, Failure, emit, progress
+from swarmlet.cli.common import for_each
+from swarmlet.cli.declare import Choice, Option, add_options
+from swarmlet.cli.watch import Watcher
+from swarmlet.stack.apply import IN_PART, Deployment, Hooks
+from swarmlet.stack.compose.translate import Stack
+from swarmlet.stack.plan import CREATE, REMOVE, UPDATE, Change
+lazy from swarmlet.cli.build import build, trial_build
+lazy from swarmlet.cli.login import auth_header
+
+DONE = {CREATE: "Created", UPDATE: "Updated", REMOVE: "Removed"}
+
+IMAGE_OPTIONS = (
+    Option(
+        "--resolve-image",
+        type=Choice("always", "changed", "never"),
+        default="always",
+        help="When to ask the registry for newer images: always, for changed services, or never.",
+    ),
+    Option(
+        "--with-registry-auth",
+        is_flag=True,
+        help="Let the nodes use your `swarmlet login` to pull the images.",
+    ),
+)
+deploy_options = add_options(
+    *IMAGE_OPTIONS,
+    Option("-d", "--detach", is_flag=True, help="Do not wait until all tasks run."),
+    Option("-q", "--quiet", is_flag=True, help="Show no progress."),
+)
+
+
+class ShownDeployment:
+    """*options* are the values of the command's flags."""
+
+    def __init__(
+        self, app: App, stack: Stack, changes: Iterable[Change], options: Mapping[str, Any]
+    ) -> None:
+        self._app = app
+        self._name = stack.name
+        self._quiet: bool = options["quiet"]
+        self._detach: bool = options["detach"]
+        hooks = Hooks(
+            note=progress,
+            changed=self._show_change,
+            build=None if options["no_build"] else self._build,
+            auth_headers=lambda image: auth_header(image) if options["with_registry_auth"] else {},
+            waiter=None
+            if self._detach
+            else StackWatcher(app.client, quiet=self._quiet, wants_all=True),
+        )
+        self._deployment = Deployment(
+            app.client, stack, changes, hooks, resolve_image=options["resolve_image"]
+        )
+
+    def show_plan(self) -> bool:
+        """Show what would change, and return whether there is anything. Raises Failure."""
+        plan = self._deployment.plan()
+        for change in plan.changes:
+            emit(str(change))
+            for line in change.lines:
+                emit(f"    {line}")
+        if not plan.changes:
+            emit("Nothing would change.")
+        for note in plan.notes:
+            progress(note)
+        if plan.faults:
+            raise Failure("\n".join(plan.faults))
+        return bool(plan.changes)
+
+    def prepare(self) -> None:
+        self._deployment.prepare()
+
+    def run(self, *, is_last: bool = True) -> None:
+        has_changed = self._deployment.run(is_last=is_last)
+        if self._quiet:
+            return
+        if self._detach:  # the progress of a watched service names its nodes already
+            for note in self._deployment.bindings():
+                progress(note)
+        if not has_changed:
+            emit(f"Nothing has changed: stack {self._name} is what the file says.")
+
+    def _show_change(self, change: Change) -> None:
+        if not self._quiet:
+            emit(f"{DONE[change.verb]} {change.kind} {change.name}")
+            sys.stdout.flush()
+
+    def _build(self, document: dict[str, Any], is_trial: bool) -> str:
+        """A trial tags nothing, and returns the digest that the image would have."""
+        quiet = self._quiet
+        given = {one.name: one.default for one in build.options} | document
+        given |= {"quiet": quiet, "look": "quiet" if quiet else "auto"}
+        with tempfile.NamedTemporaryFile("w", prefix="Dockerfile.", encoding="utf-8") as file:
+            if text := given.pop("inline"):
+                file.write(text)
+                file.flush()
+                given["dockerfile"] = file.name
+            if is_trial:
+                return trial_build(self._app, **given)
+            build.act(self._app, **given)
+        return ""
+
+
+class StackWatcher(Watcher):
+    """The Waiter of a deployment: it shows each service under its name."""
+
+    def wait_for_dependency(self, name: str) -> None:
+        try:
+            self._show(name)
+        except KeyboardInterrupt:
+            progress(IN_PART)
+            raise
+
+    def wait_for_all(self, *, is_last: bool) -> None:
+        """If nothing is left to do, ctrl-c only ends the watching; failures until then count."""
+        is_ended = False
+
+        def watch(name: str) -> None:
+            nonlocal is_ended
+            try:
+                if not is_ended:
+                    self._show(name)
+            except KeyboardInterrupt:
+                if not is_last:
+                    progress(IN_PART)
+                    raise
+                is_ended = True
+
+        for_each(self.names, watch)
+
+    def _show(self, name: str) -> None:
+        if self.forget_if_settled(name):
+            return
+        if not self._quiet:
+            print(f"Service {name}:", flush=True)
+        self.wait(name)
