@@ -11,11 +11,14 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+lazy import urllib.parse
+lazy from email.utils import parsedate_to_datetime
 
 from swarmlet.build.errors import BuildError
 from swarmlet.files.urls import hide_logins
 from swarmlet.images.errors import RegistryError
 from swarmlet.util.records import dataclass
+lazy from swarmlet.images.downloading import fetch
 
 #: Seconds without a byte after which a server is given up.
 PATIENCE = 120.0
@@ -213,13 +216,6 @@ def download(link: str, folder: Path, checksum: str, target: str) -> str:
 
     Raises BuildError.
     """
-    # They bring TLS with them, and few builds need it.
-    import urllib.parse
-    from email.utils import parsedate_to_datetime
-
-    from swarmlet.build.proxying import dial_of, proxy_of
-    from swarmlet.files.fetching import NotFetched, fetch
-
     if not link.startswith(("http://", "https://")):
         raise BuildError(f"{link}: only http:// and https:// can be added")
     if checksum and not _CHECKSUM.fullmatch(checksum):
@@ -236,10 +232,10 @@ def download(link: str, folder: Path, checksum: str, target: str) -> str:
 
     try:
         with path.open("xb") as file:
-            headers = fetch(link, write, seconds=PATIENCE, proxy_of=proxy_of, dial_of=dial_of)
+            headers = fetch(link, write, seconds=PATIENCE)
     except FileExistsError:
         raise BuildError(f"{link}: another source has the name {name} as well") from None
-    except (NotFetched, OSError, ValueError, RegistryError) as error:
+    except (OSError, ValueError, RegistryError) as error:
         raise BuildError(f"{link}: {error}") from None
     digest = f"sha256:{total.hexdigest()}"
     if checksum and digest != checksum:
@@ -247,6 +243,6 @@ def download(link: str, folder: Path, checksum: str, target: str) -> str:
     path.chmod(0o600)
     moment = 0.0
     with suppress(ValueError, TypeError, OverflowError):
-        moment = parsedate_to_datetime(headers.get("Last-Modified", "")).timestamp()
+        moment = parsedate_to_datetime(headers.get("last-modified", "")).timestamp()
     os.utime(path, (moment, moment))
     return name

@@ -268,7 +268,7 @@ class _Gateway:
         import http.client
         from urllib.parse import urlsplit
 
-        from swarmlet.files.fetching import FinalResponse
+        from swarmlet.client.interim import FinalResponse
         from swarmlet.files.tlskeys import default_context
 
         try:

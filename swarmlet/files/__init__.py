@@ -8,8 +8,7 @@ The life of a file. Its new text is written beside it, synced, put in its place 
 folder is synced. A reader finds the old text or the new one, whole. A tree is removed
 without following a link, however deep it is and whatever its modes are.
 
-fetching.py brings a file from a web server, whole or not at all; nestedtls.py is its way through an
-https:// proxy. malloc.py and tarheaders.py make it cheaper to move many bytes and many files.
+malloc.py and tarheaders.py make it cheaper to move many bytes and many files.
 urls.py takes the passwords out of what is shown. sparse.py finds the zeros that need not be
 written. spares.py keeps room for a full disk.
 

@@ -1,9 +1,11 @@
-"""A small HTTP/1.1 client for registries: h11 over Trio, with TLS, keep-alive and redirects.
+"""The HTTP/1.1 client for the internet: h11 over Trio, with TLS, proxies, keep-alive and redirects.
 
-Imported with registry.py only, when a registry is needed. Every wait has a limit, every body that
-is read whole has one too. A failure of the network or of the protocol is a RegistryUnavailable,
-which trying again may cure; a certificate that does not hold is a RegistryError, which nothing
-cures.
+It is loaded when a registry or a download first needs it. httpcore was tried in its place: a large
+download took 1.8 times the CPU time with TLS and 2.8 times without, and its import 2.8 MB.
+
+Every wait has a limit, and so has every body that is read whole. A failure of the network or of the
+protocol is a RegistryUnavailable, which trying again may cure; an invalid certificate is a
+RegistryError, which it does not.
 """
 
 from __future__ import annotations
@@ -119,6 +121,7 @@ class Response:
     chunks: AsyncGenerator[bytes]
     pour: Callable[[Take], None] | None = None
     poured: int = 0
+    reason: str = ""
 
     async def read(self, bytes_max: int) -> bytes:
         """Return the whole body. Raises RegistryError when it is longer than *bytes_max*."""
@@ -161,6 +164,7 @@ class _Connection(ClientStream):
         self.proxy = proxy
         self.is_used = False
         self.is_poured = False
+        self.read_timeout: float | None = None  # in place of READ_TIMEOUT
 
 
 class HttpClient:
@@ -178,6 +182,7 @@ class HttpClient:
         advice: str = "",
         way_out: str = "",
         connect_timeout: float = CONNECT_TIMEOUT,
+        read_timeout: float | None = None,
         may_lack_tls: Callable[[str], bool] | None = None,
         resolve: Callable[[Origin], Awaitable[list[str]]] | None = None,
     ) -> None:
@@ -187,7 +192,8 @@ class HttpClient:
         self._advice = advice
         self._way_out = way_out
         self._connect_timeout = connect_timeout
-        self._head_timeout = READ_TIMEOUT
+        self._read_timeout = read_timeout
+        self._head_timeout = read_timeout or READ_TIMEOUT
         self._answered: set[Origin] = set()
         self._idle: list[_Connection] = []
         self.only_at: dict[str, frozenset[str]] = {}  # addresses that a name must lead to
@@ -245,6 +251,7 @@ class HttpClient:
     ) -> tuple[_Connection, Response]:
         while True:
             connection = await self._connect(origin, uploads=isinstance(body, Upload))
+            connection.read_timeout = self._read_timeout
             was_used, seconds = connection.is_used, self._head_timeout
             try:
                 response = await _exchange(connection, method, target, headers, body, url, seconds)
@@ -402,6 +409,7 @@ async def _exchange(
             text = f"{received[name]}, {text}"
         received[name] = text
     response = Response(event.status_code, received, url, _body(connection))
+    response.reason = event.reason.decode("latin-1")
     length = received.get("content-length", "")
     is_plain = (
         isinstance(connection.stream, trio.SocketStream) and "transfer-encoding" not in received
@@ -491,7 +499,7 @@ async def _body(connection: _Connection) -> AsyncGenerator[bytes]:
         raise RegistryUnavailable(f"{connection.origin} broke off")
     while True:
         try:
-            with trio.fail_after(READ_TIMEOUT):
+            with trio.fail_after(connection.read_timeout or READ_TIMEOUT):
                 data = await connection.receive_data()
         except (*FAULTS, trio.TooSlowError) as error:
             raise RegistryUnavailable(f"{connection.origin} broke off: {_why(error)}") from error

@@ -21,7 +21,8 @@ from urllib.parse import quote
 from swarmlet.addons.scan.ecosystems import canonical, canonical_name, ecosystem_of, names_of
 from swarmlet.addons.scan.packages import Contents
 from swarmlet.fields.jsontext import parse_json
-from swarmlet.files.fetching import NotFetched, fetch
+from swarmlet.images.errors import RegistryError
+lazy from swarmlet.images.downloading import fetch
 
 WEB = ("http://", "https://")
 #: Seconds without a byte.
@@ -126,7 +127,7 @@ def _downloaded(url: str) -> Iterator[Path]:
     with tempfile.NamedTemporaryFile(suffix=".zip") as file:
         try:
             fetch(url, file.write, seconds=PATIENCE)
-        except NotFetched as error:
+        except (RegistryError, OSError) as error:
             raise ExportError(f"{url} cannot be fetched: {error}") from None
         file.flush()
         yield Path(file.name)

@@ -1,4 +1,4 @@
-"""The clients that http.client carries, at servers that answer in unusual ways."""
+"""Downloads, and the function gateway's client, at servers that answer in unusual ways."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from swarmlet.cli.function import _Gateway
-from swarmlet.files.fetching import NotFetched, fetch
+from swarmlet.images.downloading import fetch
+from swarmlet.images.errors import RegistryError
 
 HINT = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n"
 SOUP = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 4\r\n\r\nsoup"
@@ -44,7 +45,7 @@ def fetched(url: str) -> bytes:
 def test_a_file_comes_after_some_interim_answers() -> None:
     with answering(HINT * 2 + SOUP, HINT * 100) as (host, _):
         assert fetched(f"http://{host}") == b"soup"
-        with pytest.raises(NotFetched, match="interim answers"):
+        with pytest.raises(RegistryError):
             fetched(f"http://{host}")
 
 
@@ -57,8 +58,15 @@ def test_a_file_that_was_packed_for_the_way_is_unpacked() -> None:
     ):
         assert fetched(f"http://{host}") == b"soup"
         for _damage in range(2):
-            with pytest.raises(NotFetched):
+            with pytest.raises(RegistryError):
                 fetched(f"http://{host}")
+
+
+def test_large_and_concatenated_gzip_streams_are_unpacked_whole() -> None:
+    head = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Encoding: gzip\r\n\r\n"
+    parts = [bytes(1 << 20), b"", b"soup" * 100_001]
+    with answering(head + b"".join(map(gzip.compress, parts))) as (host, _):
+        assert fetched(f"http://{host}") == b"".join(parts)
 
 
 def test_a_function_answers_after_an_interim_answer() -> None:
