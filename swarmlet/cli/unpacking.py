@@ -1,7 +1,7 @@
-"""Archives that the command line writes into a folder of its user.
+"""Extracts an archive from a container or a build into a directory of the user's.
 
-What comes out of a container or a build is a stranger's archive: it is unpacked below the place
-that was named and nowhere else, whatever names and links are in it.
+The archive is untrusted: whatever names and links are in it, nothing outside of that directory is
+written.
 """
 
 from __future__ import annotations
@@ -10,176 +10,116 @@ import errno
 import os
 import stat
 import threading
-from contextlib import ExitStack, contextmanager, suppress
-from posixpath import join
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import replace
+from typing import IO
 
 from swarmlet.cli.app import Failure, progress
-from swarmlet.files.sparse import split_at_holes
+from swarmlet.images.errors import BadLayer
+from swarmlet.images.extract import Extractor, name_of
+from swarmlet.images.tarstream import Blocks, Entry, Kind, Parts, TarReader, split_path
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    import tarfile
-    from collections.abc import Callable, Iterable, Iterator
-    from typing import IO
-
-FILE = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
-FOLDER = FILE | os.O_DIRECTORY
-NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
-LINK_TRIES = 10
+#: As many files as ext4 can have: only the disk limits a copy.
+ENTRIES_MAX = 2**32
+READ_BYTES = 1 << 16
 #: Seconds for a thread to notice that nobody reads what it writes.
-FEED_PATIENCE = 1.0
+FEED_TIMEOUT = 1.0
 
 
 def unpack(file: IO[bytes], folder: str, name: str, *, keep_owners: bool) -> int:
-    """Unpack an archive in *folder*, its first name changed to *name*. Raises Failure."""
-    import tarfile
+    """Unpack an archive in *folder*, and return the size of its files. Raises Failure.
 
-    size = 0
-    keep_owners = keep_owners and os.geteuid() == 0
-    root = os.path.realpath(folder)
-    folders: list[tuple[str, tarfile.TarInfo]] = []
+    *name*, unless it is empty, replaces the archive's top-level name. If it ends with a slash, that
+    has to be a directory.
+    """
+    size, path = 0, folder
+    reader = TarReader(Blocks(lambda: file.read(READ_BYTES)), entries_max=ENTRIES_MAX)
+    top = None  # how many components of each path the top-level name is; 0 for `/` and `.`
     try:
-        with tarfile.open(fileobj=file, mode="r|*") as tar:
-            for member in tar:
-                member.name = _renamed(member.name, name)
-                if member.islnk():
-                    member.linkname = _renamed(member.linkname, name)
-                if not keep_owners:
-                    member.mode &= ~(stat.S_ISUID | stat.S_ISGID)  # they meant another owner
-                path = _checked(root, member)
-                if member.ischr() or member.isblk():
-                    progress(f"swarmlet: left out {path}: it is a device node")
-                    continue
-                owner = (member.uid, member.gid) if keep_owners else None
-                if member.isdir():
-                    _make_folder(path, owner)
-                    folders.append((path, member))
-                else:
-                    _place(tar, member, root, path, owner)
-                size += member.size
-            for path, member in reversed(folders):
-                with suppress(OSError):
-                    _dress_folder(path, member)
-    except tarfile.TarError as exc:
-        raise Failure(f"the archive cannot be read: {exc}") from None
+        with ExitStack() as stack:
+            root = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+            stack.callback(os.close, root)
+            extractor = stack.enter_context(closing(_Extractor(root, folder, keep_owners)))
+            new = split_path(os.fsencode(name))
+            for entry in reader:
+                top = min(len(entry.path), 1) if top is None else top
+                if name:
+                    entry = _renamed(entry, top, new)
+                path = extractor.path_of(entry.path)
+                if name.endswith("/") and entry.path == new and entry.kind is not Kind.DIRECTORY:
+                    raise Failure(f"{path}: there is no such folder")
+                extractor.place(entry, reader.content())
+                size += entry.size
+            extractor.finish()
+    except BadLayer as exc:
+        raise Failure(f"the archive cannot be unpacked: {exc}") from None
     except OSError as exc:
-        raise Failure(f"{exc.filename or folder}: {exc.strerror}") from None
+        raise Failure(f"{path}: {exc.strerror}") from None
     return size
 
 
-def _make_folder(path: str, owner: tuple[int, int] | None) -> None:
-    os.makedirs(path, 0o700, exist_ok=True)
-    if owner:
-        os.lchown(path, *owner)
+def _renamed(entry: Entry, top: int, new: Parts) -> Entry:
+    link = entry.link
+    if entry.kind is Kind.HARDLINK:
+        link = b"/".join(new + split_path(link)[top:])
+    return replace(entry, path=new + entry.path[top:], link=link)
 
 
-def _place(
-    tar: tarfile.TarFile,
-    member: tarfile.TarInfo,
-    root: str,
-    path: str,
-    owner: tuple[int, int] | None,
-) -> None:
-    out = None
-    with ExitStack() as stack:
-        with _replacing(path) as draft:
-            if member.issym():
-                os.symlink(member.linkname, draft)
-            elif member.islnk():
-                _link(_inside(root, member.linkname), draft)
-            elif member.isfifo():
-                os.mkfifo(draft, member.mode & 0o777)
-            else:
-                out = stack.enter_context(os.fdopen(os.open(draft, NEW_FILE, 0o600), "wb"))
-            if owner and not member.islnk():
-                os.lchown(draft, *owner)
-        if out is not None:  # only now: the disk may not have room for the old file and the new
-            reader = tar.extractfile(member)
-            assert reader is not None
-            _copy_with_holes(reader, out)
-            out.flush()
-            _dress(out.fileno(), member)  # last: a write or another owner takes setuid away
+class _Extractor(Extractor):
+    """Needs no privileges, and replaces none of the user's directories, devices or sockets."""
 
+    _walk_flags = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
-@contextmanager
-def _replacing(path: str) -> Iterator[str]:
-    """Give a free name, which becomes *path* in one step: other copies may write there, too.
+    def __init__(self, root: int, folder: str, keep_owners: bool) -> None:
+        super().__init__(root)
+        self._folder = os.path.realpath(folder)
+        self._keep_owners = keep_owners and os.geteuid() == 0
+        #: Of directories. They are set last, since one may be read-only.
+        self._modes: dict[Parts, int] = {}
 
-    Of this side's folders, devices and sockets a copy may replace none.
-    """
-    with suppress(FileNotFoundError):
-        if stat.S_IFMT(os.lstat(path).st_mode) not in (stat.S_IFREG, stat.S_IFLNK, stat.S_IFIFO):
-            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path)
-    draft = join(os.path.dirname(path), f".swarmlet-{os.urandom(6).hex()}")
-    try:
-        yield draft
-        os.replace(draft, path)
-    except OSError as exc:
-        raise OSError(exc.errno, exc.strerror, path) from None
-    finally:
-        with suppress(OSError):  # a rename between two names of one file leaves both
-            os.unlink(draft)
+    def path_of(self, path: Parts) -> str:
+        return os.path.join(self._folder, *map(os.fsdecode, path))
 
+    def place(self, entry: Entry, content: Iterator[memoryview]) -> None:
+        if not self._keep_owners and entry.mode & (stat.S_ISUID | stat.S_ISGID):
+            # These bits meant another owner.
+            entry = replace(entry, mode=entry.mode & ~(stat.S_ISUID | stat.S_ISGID))
+        super().place(entry, content)
 
-def _link(target: str, path: str) -> None:
-    """The kernel refuses a target that another copy replaces during the call."""
-    for _ in range(LINK_TRIES - 1):
-        with suppress(FileNotFoundError):
-            return os.link(target, path, follow_symlinks=False)
-    return os.link(target, path, follow_symlinks=False)
+    def _make_room(self, parent: int, entry: Entry, found: os.stat_result) -> None:
+        is_plain = stat.S_IFMT(found.st_mode) in (stat.S_IFREG, stat.S_IFLNK, stat.S_IFIFO)
+        if entry.kind is Kind.DIRECTORY or not is_plain:
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
 
+    def _make_directory(self, parent: int, entry: Entry) -> None:
+        """A link to a directory will do for one. _link_target() checks it before it is used."""
+        name = name_of(entry.path)
+        try:
+            os.mkdir(name, 0o700, dir_fd=parent)
+        except FileExistsError:
+            if not os.path.isdir(self.path_of(entry.path)):
+                raise
+        if owner := self._owner_of(entry):
+            os.chown(name, *owner, dir_fd=parent, follow_symlinks=False)
+        self._modes[entry.path], self._times[entry.path] = entry.mode, entry.mtime_ns
 
-def _copy_with_holes(reader: IO[bytes], out: IO[bytes]) -> None:
-    is_hole = False
-    while data := reader.read(1 << 20):
-        for is_hole, run in split_at_holes(memoryview(data)):
-            if is_hole:
-                out.seek(len(run), os.SEEK_CUR)
-            else:
-                out.write(run)
-    if is_hole:
-        out.truncate()
+    def _finish_directory(self, handle: int, path: Parts) -> None:
+        os.chmod(handle, self._modes[path])
+        super()._finish_directory(handle, path)
 
+    def _make_device(self, parent: int, entry: Entry) -> None:
+        progress(f"swarmlet: left out {self.path_of(entry.path)}: it is a device node")
 
-def _dress(file: int, member: tarfile.TarInfo) -> None:
-    os.fchmod(file, member.mode & 0o7777)
-    os.utime(file, (member.mtime, member.mtime))
+    def _owner_of(self, entry: Entry) -> tuple[int, int] | None:
+        return (entry.uid, entry.gid) if self._keep_owners else None
 
-
-def _dress_folder(path: str, member: tarfile.TarInfo) -> None:
-    """By descriptor: the name may be a link."""
-    folder = os.open(path, FOLDER)
-    try:
-        _dress(folder, member)
-    finally:
-        os.close(folder)
-
-
-def _renamed(path: str, name: str) -> str:
-    """Put *name* in the place of the archive's first name, which is empty for a root (`/bin`)."""
-    if not name:
-        return path.lstrip("/")
-    _, slash, rest = path.partition("/")
-    return f"{name}{slash}{rest}"
-
-
-def _checked(root: str, member: tarfile.TarInfo) -> str:
-    path = _inside(root, member.name)
-    if member.name.endswith("/") and not member.isdir():
-        raise Failure(f"{path}: there is no such folder")
-    os.makedirs(os.path.dirname(path), exist_ok=True)
-    return path
-
-
-def _inside(root: str, name: str) -> str:
-    """Where *name* is below *root*, no link on the way followed out of it. Raises Failure."""
-    plain = os.path.normpath(join(root, name))
-    path = join(os.path.realpath(os.path.dirname(plain)), os.path.basename(plain))
-    if plain == root:
-        return root
-    if os.path.commonpath((root, path)) != root or ".." in name.split("/"):
-        raise Failure(f"the archive names {name!r}, which leads out of {root}")
-    return path
+    def _link_target(self, parent: int, path: Parts) -> bytes:
+        """The user's links mean what they say, so one that leaves the directory is refused."""
+        target = os.path.realpath(self.path_of(path))
+        if os.path.commonpath((self._folder, target)) != self._folder:
+            raise Failure(f"{self.path_of(path)} is a link, which leads out of {self._folder}")
+        return b"/" + os.fsencode(os.path.relpath(target, self._folder))
 
 
 @contextmanager
@@ -187,7 +127,7 @@ def reading(pieces: Iterable[bytes]) -> Iterator[IO[bytes]]:
     """The pieces as a file."""
     with fed(lambda out: out.writelines(pieces)) as file:
         yield file
-        while file.read(1 << 16):
+        while file.read(READ_BYTES):
             pass  # padding behind the archive's end
 
 
@@ -213,6 +153,6 @@ def fed(write: Callable[[IO[bytes]], object]) -> Iterator[IO[bytes]]:
         with os.fdopen(reader, "rb") as file:
             yield file
     finally:
-        thread.join(FEED_PATIENCE)
+        thread.join(FEED_TIMEOUT)
         if failures:
             raise failures[0]

@@ -24,16 +24,18 @@ def acls_of(file: int | os.PathLike[str]) -> dict[str, bytes]:
 
 
 def set_acls(file: int | str, xattrs: Mapping[str, bytes]) -> None:
-    """Give *file* exactly the ACLs among *xattrs*. A link is not followed. Raises OSError."""
-    follow = isinstance(file, int)  # Python refuses follow_symlinks=False for a descriptor
+    """Give *file* exactly the ACLs among *xattrs*. Raises OSError.
+
+    Links are followed, so a path has to be one that nobody can replace, such as /proc/self/fd/N.
+    """
     try:
-        present = os.listxattr(file, follow_symlinks=follow)
+        present = os.listxattr(file)
     except OSError as exc:
         if exc.errno != errno.ENOTSUP:
             raise
         present = []
     for key in ACL_XATTRS:
         if key in xattrs:
-            os.setxattr(file, key, xattrs[key], follow_symlinks=follow)
+            os.setxattr(file, key, xattrs[key])
         elif key in present:
-            os.removexattr(file, key, follow_symlinks=follow)
+            os.removexattr(file, key)

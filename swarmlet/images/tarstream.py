@@ -322,7 +322,7 @@ def split_path(raw: bytes) -> Parts:
         raise BadLayer(f"{show((raw,))} has a NUL in its name")
     parts = tuple(part for part in raw.split(b"/") if part not in (b"", b"."))
     if b".." in parts:
-        raise BadLayer(f"{show(parts)} leads out of the layer")
+        raise BadLayer(f"{show(parts)} has '..', which leads out of the archive")
     if len(parts[:-1]) > DEPTH_MAX:
         raise BadLayer(f"{show(parts[:3])}/… is deeper than {DEPTH_MAX} directories")
     if parts and max(map(len, parts)) > NAME_BYTES_MAX:

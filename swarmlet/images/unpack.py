@@ -16,7 +16,7 @@ from typing import Protocol
 from swarmlet.images.compression import decompress
 from swarmlet.images.config import WASM_FILE
 from swarmlet.images.errors import BadLayer
-from swarmlet.images.extract import PULSE_ENTRIES, Extractor, Limits
+from swarmlet.images.extract import PULSE_ENTRIES, LayerExtractor, Limits
 from swarmlet.images.reference import Digest
 from swarmlet.images.tarstream import UNKNOWN, Blocks, Entry, Kind, TarReader
 from swarmlet.util.records import dataclass
@@ -59,7 +59,7 @@ def unpack_layer(
     """
     with (
         _plain_stream(source, limits) as stream,
-        contextlib.closing(Extractor(target, parents, limits, pulse)) as unpacker,
+        contextlib.closing(LayerExtractor(target, parents, limits, pulse)) as unpacker,
     ):
         if stream.blocks.starts_with(WASM_MAGIC):
             # A layer of an OCI artifact for WebAssembly is the module itself.
