@@ -33,6 +33,7 @@ from swarmlet.cluster.session import (
     NodeView,
     Welcome,
 )
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.host import is_booting
 from swarmlet.engine.overrides import Overrides
 from swarmlet.engine.volumes.store import Volumes
@@ -96,11 +97,10 @@ class Agent:
         self.network = network
         self._underlay = underlay or address
         self.worker = Worker(
-            supervisor=supervisor,
+            executor=Executor(supervisor, volumes),
             images=self.images,
             network=self.network,
             place=Place(node, node_name, os.uname().machine, address),
-            volumes=volumes,
             amendments=amendments,
             connected=lambda: self.link.connected,
             wait_connected=self._wait_connected,

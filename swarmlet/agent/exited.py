@@ -20,11 +20,11 @@ import trio
 
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.task import LocalTask
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.health.checker import plain
 from swarmlet.engine.notes import Cause, leave_cause, leave_note, read_cause, read_note
 from swarmlet.engine.taskids import TASK_ID, attempt_of
-from swarmlet.engine.tasks import image_volumes_of, remove_unused
-from swarmlet.engine.volumes.store import Volumes
+from swarmlet.engine.volumes.anonymous import image_volumes_of, remove_unused
 from swarmlet.model import (
     ENDS_KEPT,
     LOG_TAIL_LINE_CHARACTERS,
@@ -154,16 +154,15 @@ class ExitedContainers:
 
     def __init__(
         self,
-        supervisor: Supervisor,
-        volumes: Volumes,
+        executor: Executor,
         why: Callable[[str, BaseException], str],
-        is_removed: Callable[[str], bool] = lambda _: False,
+        is_removed: Callable[[str], bool],
     ) -> None:
         self._is_removed = is_removed
-        self._supervisor = supervisor
-        self._volumes = volumes
+        self._executor = executor
+        self._supervisor = executor.supervisor
         self._why = why
-        self.files = Keeper(supervisor)
+        self.files = Keeper(executor.supervisor)
 
     async def blame(self, entry: LocalTask, container: str, fault: str) -> None:
         """Note that *container* is to be stopped for a *fault* that a check or a hook has found."""
@@ -229,7 +228,7 @@ class ExitedContainers:
                 await self._supervisor.keep_log(container)
             else:
                 await self.files.keep(state)
-            await self._remove_volumes(state)
+            await remove_unused(self._executor.volumes, image_volumes_of(state))
         except* Exception as failures:
             reason = self._why(f"container/{container}", failures)
             logger.warning("log of a container not kept id=%s reason=%s", container, reason)
@@ -257,17 +256,10 @@ class ExitedContainers:
 
     async def remove(self, container: str) -> None:
         try:
-            state = self._supervisor.state_of(container)
-            await self._supervisor.remove(container, force=True)
-            if state is not None:
-                await self._remove_volumes(state)
+            await self._executor.remove(container)
         except* Exception as failures:
             reason = self._why(f"container/{container}", failures)
             logger.warning("container not removed id=%s reason=%s", container, reason)
-
-    async def _remove_volumes(self, state: ContainerState) -> None:
-        names = image_volumes_of(state)
-        await remove_unused(self._volumes, names)
 
     async def tail(self, container: str) -> tuple[str, ...]:
         """The last lines that a container wrote."""

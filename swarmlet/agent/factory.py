@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -19,16 +19,14 @@ from swarmlet.agent.task import LocalTask, Part
 from swarmlet.agent.templates import Place
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import Kind, NetworkView, PayloadView, ServiceView, TaskAssignment
-from swarmlet.engine.devices import device_paths, handed_to
+from swarmlet.engine.devices import HostDevices
 from swarmlet.engine.errors import Invalid
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.health.probes import gate_of
 from swarmlet.engine.hostfiles import read_host_files
-from swarmlet.engine.records import ContainerConfig, MountKind, MountPoint
+from swarmlet.engine.records import ContainerConfig, MountKind, MountPoint, Owner
 from swarmlet.engine.spec import config_in
-from swarmlet.engine.taskids import DEVICES
-from swarmlet.engine.tasks import remove_unused
-from swarmlet.engine.volumes.fileservers import touch, wait_for_servers, with_local_paths
-from swarmlet.engine.volumes.store import Volumes
+from swarmlet.engine.volumes.anonymous import remove_unused
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import ImageError
 from swarmlet.model import ACCESS, HOST_NETWORK, Desired, PortConfig
@@ -36,7 +34,6 @@ from swarmlet.model.localvolumes import is_of_one_node
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.host import check_protocols
 from swarmlet.runtime.state import ContainerState
-from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.unusable import UnusableTemplate
 from swarmlet.util.waiting import FairSemaphore
 
@@ -50,25 +47,23 @@ MAKING_AT_ONCE, MAKING_TURN = 8, 1.0
 class ContainerFactory:
     def __init__(
         self,
-        supervisor: Supervisor,
+        executor: Executor,
         images: Images,
         place: Place,
-        volumes: Volumes,
         network: HostNetwork,
         assignment: Callable[[], Assignment],
     ) -> None:
-        self._supervisor = supervisor
+        self._executor = executor
+        self._supervisor = executor.supervisor
         self._images = images
         self._place = place
-        self._volumes = volumes
+        self._volumes = executor.volumes
         self._network = network
         self._assignment = assignment
-        self._choosing = trio.Lock()
         self._renaming = trio.Lock()
         # One thread: with many, the loop would wait for Python's lock behind each of them.
         self._templating = FairSemaphore(1)
         self._turns = FairSemaphore(MAKING_AT_ONCE)
-        self._chosen: dict[str, tuple[str, ...]] = {}  # devices, by containers in the making
 
     async def fill_in(self, task: TaskAssignment) -> TaskAssignment:
         """With the task's words in its templates. Raises UnusableTemplate."""
@@ -229,38 +224,31 @@ class ContainerFactory:
             view = await trio.to_thread.run_sync(taskvolumes.view_of, image.layers, self._volumes)
             more = await trio.to_thread.run_sync(taskvolumes.plan, id_, task, declared, view)
             config = replace(config, mounts=(*config.mounts, *more))
-        if config.devices or config.privileged:
-            paths = device_paths(config)
-            await wait_for_servers(paths)
-            lent = _devices_of(lender) if lender else []
-            chooses = not all(request.is_node for request in config.devices)
-            try:
-                async with self._choosing if chooses else nullcontext():
-                    handed = await touch(paths, partial(handed_to, config, self._taken(), lent))
-                    self._chosen[id_] = handed.own
-            except Invalid as exc:
-                advice = "keep the service to nodes that have it with a constraint"
-                raise UnusableTemplate(f"{exc}; {advice}") from None
-            host = replace(host, handed=handed)
         try:
-            whole = host.handed.added_to(config)
-            spec = containers.build(task, whole, image.layers, host, id_=id_, image_id=image.id)
-            if config.mounts:
-                await taskvolumes.prepare_task_mounts(
-                    self._volumes, id_, own.mounts, config, image.layers
-                )
-            spec = await with_local_paths(spec, self._supervisor.run_dir)
-            await self._supervisor.create(id_, spec, secret_texts=secret_texts)
+            with self._executor.creating(id_):
+                host = replace(host, handed=await self._assign_devices(id_, config, lender))
+                whole = host.handed.added_to(config)
+                spec = containers.build(task, whole, image.layers, host, id_=id_, image_id=image.id)
+                if config.mounts:
+                    await taskvolumes.prepare_task_mounts(
+                        self._volumes, id_, own.mounts, config, image.layers
+                    )
+                await self._executor.create(id_, spec, secret_texts)
         except Exception:
             # Without a manager the task is tried again and again, each time with new volumes.
-            self._volumes.leave(id_)
             if not task.keeps_volumes:
-                await remove_unused(self._volumes, (p.source for p in more))
+                await remove_unused(self._volumes, (point.source for point in more))
             raise
-        finally:
-            self._chosen.pop(id_, None)
-            self._volumes.leave(id_)
         return config
+
+    async def _assign_devices(
+        self, id_: str, config: ContainerConfig, lender: ContainerState | None
+    ) -> HostDevices:
+        try:
+            return await self._executor.assign_devices(id_, config, Owner.TASK, lender)
+        except Invalid as exc:
+            advice = "keep the service to nodes that have it with a constraint"
+            raise UnusableTemplate(f"{exc}; {advice}") from None
 
     def published_of(self, task: TaskAssignment) -> tuple[PortConfig, ...]:
         """The ports of *task* that clients come to, in either mode."""
@@ -274,15 +262,6 @@ class ContainerFactory:
         service = self._assignment().find(Kind.SERVICE, task.service, ServiceView)
         usual = service.listens if service is not None else 0
         return doors_of(self.published_of(task), image.config.exposed_ports, usual)
-
-    def _taken(self) -> set[str]:
-        """Devices that tasks have for themselves, or will have."""
-        return {name for names in self._chosen.values() for name in names} | {
-            name
-            for state in self._supervisor.containers.values()
-            if state.exit is None
-            for name in _devices_of(state)
-        }
 
     async def _payloads_of(self, task: TaskAssignment) -> dict[str, bytes]:
         container, assignment = task.template.container, self._assignment()
@@ -312,7 +291,3 @@ class ContainerFactory:
         if task.endpoints:
             return task.endpoints[0].address
         return str(self._network.gateway_address_of(task.id) or "")
-
-
-def _devices_of(state: ContainerState) -> list[str]:
-    return [name for name in state.spec.annotations.get(DEVICES, "").split(",") if name]

@@ -26,15 +26,15 @@ from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.readiness import note_readiness, recall_checks
 from swarmlet.agent.task import LocalTask, Part
 from swarmlet.cluster.session import TaskAssignment
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.health.checker import Health, HealthLog, is_ending
 from swarmlet.engine.health.config import as_asked
 from swarmlet.engine.health.probes import Gate, Probes, gate_of
-from swarmlet.engine.hooks import is_running, run_after_start, stop_politely
+from swarmlet.engine.hooks import is_running, run_after_start
 from swarmlet.engine.taskids import attempt_of, companion_id
 from swarmlet.model import RestartCondition, RestartPolicy, Sidecar
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
-from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.unusable import UnusableTemplate
 from swarmlet.util.waiting import Notifier
@@ -52,7 +52,7 @@ class Sidecars:
 
     def __init__(
         self,
-        supervisor: Supervisor,
+        executor: Executor,
         making: ContainerFactory,
         remains: ExitedContainers,
         boundary: Boundary,
@@ -60,7 +60,8 @@ class Sidecars:
         why: Callable[[str, BaseException], str],
         tell: Callable[[LocalTask], None],
     ) -> None:
-        self._supervisor = supervisor
+        self._executor = executor
+        self._supervisor = executor.supervisor
         self._making = making
         self._remains = remains
         self._boundary = boundary
@@ -101,7 +102,7 @@ class Sidecars:
 
     async def _ends_well(self, entry: LocalTask, companion: Sidecar) -> bool:
         container = entry.parts[companion.name].container
-        await self._supervisor.wait(container)
+        await self._executor.wait(container)
         ended = entry.exit_of(self._supervisor.state_of(container))
         if not ended.succeeded:
             entry.log_tail = await self._remains.tail(container)
@@ -203,7 +204,7 @@ class Sidecars:
 
     async def _stop(self, companion: Sidecar, state: ContainerState) -> None:
         hooks = companion.container.pre_stop
-        await stop_politely(self._supervisor, state.id, hooks, state.spec.stop_grace)
+        await self._executor.stop_after_hooks(state.id, hooks, state.spec.stop_grace)
 
     async def keep_logs(self, entry: LocalTask) -> None:
         """The task has ended: its companions are cleared away, too."""
@@ -332,7 +333,7 @@ class Sidecars:
         part.owes_hooks = bool(companion.container.post_start)
         note_readiness(self._supervisor, entry)
         try:
-            await self._supervisor.start(part.container)
+            await self._executor.start(part.container)
         except RuntimeFailure as failure:
             if failure.step == "execute":  # its exit code says less
                 await self._remains.blame(entry, part.container, str(failure))
@@ -347,7 +348,7 @@ class Sidecars:
         hooks = companion.container.post_start
         if fault := await run_after_start(self._supervisor, part.container, hooks):
             await self._remains.blame(entry, part.container, fault)
-            await self._supervisor.stop(part.container)
+            await self._executor.stop(part.container)
             raise UnusableTemplate(f"container {companion.name}: {fault}")
         if not (companion.is_awaited or is_running(self._supervisor, part.container)):
             return  # _keep_one decides whether the task is ready without it
@@ -381,7 +382,7 @@ class Sidecars:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(settle)
             nursery.start_soon(look)
-            await self._supervisor.wait(state.id)
+            await self._executor.wait(state.id)
             nursery.cancel_scope.cancel()
 
 

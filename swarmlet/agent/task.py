@@ -14,9 +14,8 @@ from swarmlet.cluster.session import TaskAssignment
 from swarmlet.engine.health.checker import Health, HealthLog, SavedHealth
 from swarmlet.engine.health.probes import Gate
 from swarmlet.engine.notes import NO_CAUSE, Cause
-from swarmlet.engine.records import ContainerConfig
+from swarmlet.engine.records import ContainerConfig, Limits
 from swarmlet.model import Desired, End, Observation, TaskId, TaskState
-from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.state import ContainerState
 from swarmlet.util.waiting import Notifier, wait_in_crowd
 
@@ -49,7 +48,7 @@ class LocalTask:
     bell: Notifier = field(default_factory=Notifier)
     interrupt: trio.CancelScope | None = None
     image: UnpackedImage | None = None
-    refused: Resources | None = None  # limits that the kernel would not change to
+    refused: Limits | None = None  # limits that the kernel would not change to
     netns: str = ""
     container: str = ""
     config: ContainerConfig | None = None  # of its containers; None: not made yet, or not known

@@ -353,11 +353,6 @@ def _host_entry(line: str) -> str:
     return f"{chr(9).join(names)}:{address}"
 
 
-def resources_of(template: TaskTemplate) -> runtime.Resources:
-    """The limits that the runtime keeps, at the start and when they change."""
-    return building.resources_of(limits_of(template))
-
-
 def secret_texts(container: ContainerTemplate, host: Host) -> dict[str, str]:
     """Return the value of each secret that is used as a variable, by its placeholder.
 

@@ -18,7 +18,7 @@ from swarmlet.engine.files.rootfs import PATH_DIRECTORY, Stored, look, open_in, 
 from swarmlet.engine.records import ContainerConfig, MountKind, MountPoint
 from swarmlet.engine.spec import volume_path
 from swarmlet.engine.taskids import task_of
-from swarmlet.engine.tasks import anonymous_of, image_volume_prefix, remove_unused
+from swarmlet.engine.volumes.anonymous import anonymous_of, image_volume_prefix, remove_unused
 from swarmlet.engine.volumes.fileservers import (
     servers_of,
     shared_mountinfo,

@@ -52,15 +52,16 @@ from swarmlet.agent.readiness import (
 from swarmlet.agent.readyports import NOT_KNOWN
 from swarmlet.agent.sidecars import Sidecars
 from swarmlet.agent.task import LocalTask, Part, newer
-from swarmlet.agent.taskconfig import resources_of
 from swarmlet.agent.templates import Place
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ItemKey, Kind, ServiceView, TaskAssignment
-from swarmlet.engine.errors import command_failure
+from swarmlet.engine.errors import LocalError, command_failure
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.health.checker import HealthLog
-from swarmlet.engine.hooks import is_running, is_signalled, run_after_start, stop_politely
+from swarmlet.engine.hooks import is_running, is_signalled, run_after_start
 from swarmlet.engine.notes import NO_CAUSE, WITH_HOST
 from swarmlet.engine.overrides import Overrides
+from swarmlet.engine.spec import limits_of
 from swarmlet.engine.taskids import attempt_of, companion_of, container_id
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.fields.errors import SpecError
@@ -327,29 +328,6 @@ async def let_clients_leave(
             )
 
 
-# A task's limits change while its container runs.
-
-
-async def adjust_limits(
-    supervisor: Supervisor, amendments: Overrides | None, entry: LocalTask, task: TaskAssignment
-) -> bool:
-    """Give the container the limits that the task has now; False if its entry now says why not."""
-    wanted = resources_of(task.template)
-    if amendments is not None:
-        wanted = await amendments.resources_of(task.id, task.template) or wanted
-    state = supervisor.state_of(entry.container)
-    if state is None or not state.status.alive or wanted in (state.spec.resources, entry.refused):
-        return True
-    try:
-        await supervisor.update(entry.container, wanted)
-    except RuntimeFailure as failure:
-        entry.refused = wanted
-        entry.message = f"started, with its limits as before: {failure}"
-        logger.warning("limits not changed id=%s reason=%s", entry.id, failure)
-        return False
-    return True
-
-
 # Stopping the containers of a task: first its clients leave, then they get their signals.
 
 
@@ -361,7 +339,7 @@ HALT_DRAIN_MAX = 60.0
 class TaskStopper:
     """*tell* is the worker's."""
 
-    supervisor: Supervisor
+    executor: Executor
     companions: Sidecars
     endings: StopQueue
     remains: ExitedContainers
@@ -376,13 +354,17 @@ class TaskStopper:
         was_ready: bool,
     ) -> None:
         """Return when the task may be given its signal, or at once if it has had that."""
-        if not is_signalled(self.supervisor, entry.container):
-            container = self.supervisor.state_of(entry.container)
+        if not is_signalled(self.executor.supervisor, entry.container):
+            container = self.executor.supervisor.state_of(entry.container)
             pids = partial(self._pids_of, entry)
             await let_clients_leave(task, service, container, was_ready=was_ready, pids=pids)
 
     def _pids_of(self, entry: LocalTask) -> list[int]:
-        return [pid for id_ in entry.containers for pid in self.supervisor.driver.processes(id_)]
+        return [
+            pid
+            for id_ in entry.containers
+            for pid in self.executor.supervisor.driver.processes(id_)
+        ]
 
     async def stop(self, entry: LocalTask, task: TaskAssignment) -> None:
         """End the task's own container, after the companions that would die with it."""
@@ -390,7 +372,7 @@ class TaskStopper:
 
         async def stop() -> None:
             try:
-                await stop_politely(self.supervisor, entry.container, own.pre_stop, own.stop_grace)
+                await self.executor.stop_after_hooks(entry.container, own.pre_stop, own.stop_grace)
             except* NoSuchContainer:
                 logger.warning("container vanished id=%s", entry.container)
 
@@ -406,16 +388,16 @@ class TaskStopper:
         was_ready, entry.stopping = entry.ready, True
         entry.error = "its host shuts down"
         self.tell(entry)
-        if is_running(self.supervisor, entry.container):
+        if is_running(self.executor.supervisor, entry.container):
             with trio.move_on_after(HALT_DRAIN_MAX):
                 if was_ready and task.endpoints:
                     # No leader says when all nodes have followed: it has not stopped this task.
                     await trio.sleep(LINGER_SECONDS)
                 await self.drain(entry, task, service, was_ready=False)
-        for state in filter(None, map(self.supervisor.state_of, entry.containers)):
+        for state in filter(None, map(self.executor.supervisor.state_of, entry.containers)):
             if state.status.alive and entry.cause_of(state.id) == NO_CAUSE:
                 await self.remains.note_cause(entry, state.id, WITH_HOST)
-        if is_running(self.supervisor, entry.container):
+        if is_running(self.executor.supervisor, entry.container):
             await self.stop(entry, task)
         await self.companions.end(entry)
 
@@ -431,7 +413,7 @@ CHECK_AGAIN = 300.0
 class TaskWatcher:
     """*why*, *tell* and *reach* are the worker's."""
 
-    supervisor: Supervisor
+    executor: Executor
     making: ContainerFactory
     companions: Sidecars
     why: Callable[[str, BaseException], str]
@@ -445,7 +427,7 @@ class TaskWatcher:
 
         async def follow() -> None:
             try:
-                await self.supervisor.wait(entry.container)
+                await self.executor.wait(entry.container)
             except NoSuchContainer:
                 logger.warning("container vanished id=%s", entry.container)
             checking.cancel()
@@ -487,9 +469,9 @@ class TaskWatcher:
             entry.awaits = doors
         async with trio.open_nursery() as nursery:
             if health is None and doors is not None and not doors.awaited:
-                count = partial(count_ports, self.supervisor, entry, self.tell)
+                count = partial(count_ports, self.executor.supervisor, entry, self.tell)
                 nursery.start_soon(count, self.counting, doors.usual)
-            reason = await follow_readiness(self.supervisor, entry, own, health, reach)
+            reason = await follow_readiness(self.executor.supervisor, entry, own, health, reach)
             nursery.cancel_scope.cancel()
         return reason
 
@@ -513,11 +495,10 @@ class Worker:
     def __init__(
         self,
         *,
-        supervisor: Supervisor,
+        executor: Executor,
         images: Images,
         network: HostNetwork,
         place: Place,
-        volumes: Volumes,
         connected: Callable[[], bool],
         report: Callable[[TaskId, Observation], None],
         boundary: Boundary,
@@ -525,23 +506,22 @@ class Worker:
         wait_connected: Callable[[], Awaitable[None]] = trio.sleep_forever,
     ) -> None:
         self._amendments = amendments
-        self._supervisor = supervisor
+        self._executor = executor
+        self._supervisor = executor.supervisor
         self._network = network
         self._place = place
-        self._volumes = volumes
+        self._volumes = executor.volumes
         self._connected, self._wait_connected = connected, wait_connected
         self._report = report
         self._boundary = boundary
         is_removed = amendments.is_removed if amendments else lambda _: False
-        self._remains = ExitedContainers(supervisor, volumes, self._why, is_removed)
-        self._making = ContainerFactory(
-            supervisor, images, place, volumes, network, lambda: self._assignment
-        )
+        self._remains = ExitedContainers(executor, self._why, is_removed)
+        self._making = ContainerFactory(executor, images, place, network, lambda: self._assignment)
         self._companions = Sidecars(
-            supervisor, self._making, self._remains, boundary, why=self._why, tell=self._tell
+            executor, self._making, self._remains, boundary, why=self._why, tell=self._tell
         )
         self._watching = TaskWatcher(
-            supervisor=supervisor,
+            executor=executor,
             making=self._making,
             companions=self._companions,
             why=self._why,
@@ -554,7 +534,7 @@ class Worker:
         self._ended = Notifier()
         self._endings = StopQueue(network)
         self._stopping = TaskStopper(
-            supervisor=supervisor,
+            executor=executor,
             companions=self._companions,
             endings=self._endings,
             remains=self._remains,
@@ -745,8 +725,7 @@ class Worker:
         if entry.owes_hooks and is_running(self._supervisor, entry.container):
             await self._interruptible(entry, lambda: self._after_start(entry, task))
             return
-        if not await adjust_limits(self._supervisor, self._amendments, entry, task):
-            self._tell(entry)
+        await self._update_limits(entry, task)
         unhealthy = await self._watching.run(entry, task, rung)
         if unhealthy and entry.task is not None and entry.task.desired <= Desired.RUNNING:
             await self._remains.blame(entry, entry.container, f"unhealthy container ({unhealthy})")
@@ -757,6 +736,24 @@ class Worker:
         if has_ended and not self._companions.go_on(entry, task, entry.container):
             failed = self._companions.failed(entry, task)
             await self._note_exit(entry, failed.id if failed else entry.container)
+
+    async def _update_limits(self, entry: LocalTask, task: TaskAssignment) -> None:
+        """Give the container the limits of its service, or those that a user has given it."""
+        of_service = limits_of(task.template)
+        by_hand = self._amendments.limits_of(task.id, of_service) if self._amendments else None
+        if (wanted := by_hand or of_service) == entry.refused:
+            return
+        try:
+            try:
+                await self._executor.update(entry.container, wanted)
+            except LocalError as exc:  # a disk that they name is gone
+                logger.warning("task has its service's limits again id=%s reason=%s", task.id, exc)
+                await self._executor.update(entry.container, of_service)
+        except RuntimeFailure as failure:
+            entry.refused = wanted
+            entry.message = f"started, with its limits as before: {failure}"
+            logger.warning("limits not changed id=%s reason=%s", entry.id, failure)
+            self._tell(entry)
 
     async def _perform(self, entry: LocalTask, task: TaskAssignment, operation: Operation) -> None:
         match operation:
@@ -876,10 +873,7 @@ class Worker:
         doors = self._making.doors_of(task, entry.image)
         reached = await_readiness(entry, task.template.container, checked, doors)
         note_readiness(self._supervisor, entry, reached)
-        await self._supervisor.start(entry.container)
-        state = self._supervisor.state_of(entry.container)
-        assert state is not None, entry.container
-        entry.pid = state.pid
+        entry.pid = (await self._executor.start(entry.container)).pid
         entry.error, entry.exit_code, entry.log_tail = "", None, ()
         entry.progress = replace(entry.progress, phase=Phase.RUNNING)
         self._reach(entry, *reached)
@@ -1022,7 +1016,7 @@ class Worker:
         await self._companions.end(entry)
         await self._companions.clear(entry)
         if entry.container:
-            remove = partial(self._supervisor.remove, entry.container, force=True)
+            remove = partial(self._executor.remove, entry.container)
             await self._endings.tidy("", remove)
             entry.container = ""
         for end in entry.ends:

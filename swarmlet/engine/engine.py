@@ -20,7 +20,7 @@ import trio
 
 from swarmlet.engine import recordfiles
 from swarmlet.engine.container import Attacher, Container, Exit, Phase
-from swarmlet.engine.devices import check_cpus, io_limits
+from swarmlet.engine.devices import check_cpus
 from swarmlet.engine.errors import Conflict, Invalid, LocalError, NoSuch, name_in_use, not_running
 from swarmlet.engine.files.rootfs import Subject
 from swarmlet.engine.images import choose_image, with_images_found
@@ -243,7 +243,7 @@ class Engine(EngineState):
             if container.phase is Phase.PAUSED and by != signals.SIGKILL:
                 self.tell(container, "unpause")  # the supervisor does that, after the signal
             with suppress(NoSuchContainer):
-                await self.supervisor.stop(container.id, signal or None, grace)
+                await self.executor.stop(container.id, signal=signal, grace=grace)
         await container.wait_until(lambda: container.rests or container.exits > exits)
         self.tell(container, "stop")
         return True
@@ -601,14 +601,11 @@ class Engine(EngineState):
 
     async def _limit(self, container: AnyContainer, limits: Limits) -> None:
         """Give its processes other limits, if it runs."""
-        state = container.state
-        if not container.runs or state is None:
+        if not container.runs:
             return
-        io = state.spec.resources.io
-        if limits.io != container.record.config.limits.io:
-            io = await trio.to_thread.run_sync(io_limits, limits)
+        keeps_io = limits.io == container.record.config.limits.io
         try:
-            await self.supervisor.update(container.id, resources_of(limits, io))
+            await self.executor.update(container.id, limits, keeps_io=keeps_io)
         except RuntimeFailure:
             if container.runs:
                 raise
@@ -649,7 +646,7 @@ class Engine(EngineState):
         with suppress(RuntimeFailure):  # it has just ended by itself
             await self.supervisor.kill(container.id, "SIGKILL")
             with trio.move_on_after(KILL_PATIENCE):
-                await self.supervisor.wait(container.id)
+                await self.executor.wait(container.id)
         await self.loops.settle(container)
 
     # Networks of a container.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from signal import SIGKILL
 
@@ -31,9 +31,9 @@ from swarmlet.engine.health.checker import (
     HealthLog,
     SavedHealth,
     Tell,
+    follow_health,
     keep_standing,
     recall_standing,
-    watch_health,
 )
 from swarmlet.engine.health.config import as_asked
 from swarmlet.engine.lifecycle import (
@@ -59,7 +59,6 @@ from swarmlet.engine.records import (
 )
 from swarmlet.engine.spec import MARK
 from swarmlet.engine.state import EngineState
-from swarmlet.engine.volumes.fileservers import with_local_paths
 from swarmlet.engine.volumes.mounts import may_wait, unmount_idle
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.errors import ImageError
@@ -95,13 +94,20 @@ async def ask_after(container: Container, supervisor: Supervisor, tell: Tell) ->
     assert check is not None
     if state is None:
         return  # it has just been removed
-    watching = watch_health(supervisor, container.id, state.spec, check, tell)
-    async with aclosing(watching) as verdicts:
-        async for verdict in verdicts:
-            if container.health.note(verdict):
-                keep_standing(supervisor, container.id, SavedHealth(health=verdict.health))
-                tell(verdict.action)
-                container.bell.ring()
+
+    def note(health: Health) -> None:
+        keep_standing(supervisor, container.id, SavedHealth(health=health))
+        container.bell.ring()
+
+    await follow_health(
+        supervisor,
+        state,
+        check,
+        container.health,
+        publish=tell,
+        changed=note,
+        until_unhealthy=False,
+    )
 
 
 # The containers that a daemon finds on the disk when it starts, whole or damaged.
@@ -337,12 +343,12 @@ class Monitor:
         before = container.record
         try:
             container.move(Stage.STARTING)
-            try:
-                with self._own.boundary.handling(container.key):
-                    async with self._own.image_mounts.in_place(before.config.mounts) as points:
-                        await self._make(container, points)
-            finally:
-                self._own.volumes.leave(container.id)
+            with (
+                self._own.executor.creating(container.id),
+                self._own.boundary.handling(container.key),
+            ):
+                async with self._own.image_mounts.in_place(before.config.mounts) as points:
+                    await self._make(container, points)
         except BaseException as exc:
             failure = None
             if isinstance(exc, Exception):
@@ -368,6 +374,7 @@ class Monitor:
             await self._own.starter.follow_links(other.record, container)
 
     async def _make(self, container: Container, points: tuple[MountPoint, ...]) -> None:
+        executor = self._own.executor
         record = container.record = await self._own.with_awaited(container.record)
         layers = await self._own.starter.layers(record.image)
         with container.preparing(), container.waiting() as tell:
@@ -379,8 +386,8 @@ class Monitor:
         container.error = container.fault = ""
         await self._own.starter.store(container.record.changed(started_at=time.time()))
         with container.preparing():
-            spec = await self._own.starter.spec(container.record, layers, points)
-            spec = await with_local_paths(spec, self._own.supervisor.run_dir)
+            devices = await executor.assign_devices(record.id, record.config, record.owner)
+            spec = await self._own.starter.spec(container.record, layers, points, devices)
         if container.files or container.variables:
             process = changed(spec.process, env=(*spec.process.env, *container.variables))
             spec = changed(spec, files=container.files, process=process)
@@ -390,20 +397,18 @@ class Monitor:
                 # First: until then the zygote may rename files of the log that it has compressed.
                 await self._own.supervisor.table.forget(container.id)
             await trio.to_thread.run_sync(log.save)
-            await self._own.supervisor.remove(container.id, force=True)
+            await executor.remove(container.id)
         if log.exists():
             await trio.to_thread.run_sync(log.restore)
         with container.preparing():
-            await self._own.supervisor.create(container.id, spec)
+            await executor.create(container.id, spec)
         if log.exists():
             await trio.to_thread.run_sync(log.drop)
         stays = record.config.auto_remove and not container.attachers
         await self._serve_attachers(container)
         with container.preparing():
-            await self._own.supervisor.start(container.id)
+            state = await executor.start(container.id)
         container.stays_until = trio.current_time() + SHORTEST_STAY if stays else 0.0
-        state = container.state
-        assert state is not None, "only who has the lock removes it"
         container.record = container.record.changed(started_at=state.started_at)
         # As in Docker the last checks stay: they say why a container had to be restarted.
         status = Health.STARTING if has_check(container.record) else Health.NONE
@@ -606,7 +611,7 @@ class Monitor:
         """End it, to be started in the namespaces that the containers it shares them with have."""
         logger.info("local container follows another one id=%s", container.id)
         try:
-            await self._own.supervisor.stop(container.id)
+            await self._own.executor.stop(container.id)
         except RuntimeFailure as exc:
             logger.warning("local container not stopped id=%s reason=%s", container.id, exc)
             with trio.move_on_after(LOOK_AGAIN):

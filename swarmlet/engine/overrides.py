@@ -15,8 +15,7 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.engine.devices import io_limits
-from swarmlet.engine.errors import Conflict, Forbidden, Invalid, LocalError
+from swarmlet.engine.errors import Conflict, Forbidden, Invalid
 from swarmlet.engine.networks import addressing as nets
 from swarmlet.engine.networks.overlays import Overlays
 from swarmlet.engine.networks.table import NetworkTable
@@ -28,12 +27,11 @@ from swarmlet.engine.records import (
     ContainerRecord,
     Limits,
 )
-from swarmlet.engine.spec import limits_of, resources_of
+from swarmlet.engine.spec import limits_of
 from swarmlet.engine.taskids import attempt_of, companion_of, task_of
-from swarmlet.model import Desired, TaskTemplate
+from swarmlet.model import Desired
 from swarmlet.network.assigned import AssignedTask, assigned_task
 from swarmlet.network.controller import HostNetwork
-from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
@@ -68,12 +66,6 @@ class Override:
 class Stored:
     amendments: tuple[Override, ...] = ()
     names: Mapping[str, str] = field(default_factory=dict)  # by the ids of containers
-
-
-async def _resources_here(limits: Limits) -> Resources:
-    """Raises UnusableTemplate, LocalError."""
-    io = await trio.to_thread.run_sync(io_limits, limits) if limits.io else ()
-    return resources_of(limits, io)
 
 
 class Overrides:
@@ -167,17 +159,6 @@ class Overrides:
         """The limits that a user gave the container of *task*; None: as its service says."""
         found = self._table.get(task)
         return found.record.config.limits if found and found.instead_of == of_service else None
-
-    async def resources_of(self, task: str, template: TaskTemplate) -> Resources | None:
-        """The same for the runtime."""
-        limits = self.limits_of(task, limits_of(template))
-        if limits is None:
-            return None
-        try:
-            return await _resources_here(limits)
-        except LocalError as exc:  # a disk that they name is gone
-            logger.warning("task has its service's limits again id=%s reason=%s", task, exc)
-            return None
 
     def networks_of(self, task: str) -> tuple[Attachment, ...]:
         """Those beside its service's."""

@@ -12,7 +12,7 @@ import os
 import shutil
 import socket
 import stat
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -22,7 +22,7 @@ import trio
 
 from swarmlet.engine import hostfiles, recordfiles
 from swarmlet.engine.container import Container
-from swarmlet.engine.devices import check_cpus, device_paths, handed_to, io_limits
+from swarmlet.engine.devices import HostDevices, check_cpus, device_paths, io_limits
 from swarmlet.engine.errors import (
     Conflict,
     Invalid,
@@ -299,9 +299,7 @@ class Starter:
         program_of: Callable[[str], str],
         users_refused: Callable[[str], str],
         spares: Spares | None = None,
-        reserved_devices: Callable[[], Collection[str]] = tuple,
     ) -> None:
-        self._reserved_devices = reserved_devices
         self._images = images
         self._volumes = volumes
         self._folder = folder  # of the containers' records
@@ -390,7 +388,11 @@ class Starter:
         return Stored(layers=layers, place=self.view_place(record))
 
     async def spec(
-        self, record: ContainerRecord, layers: tuple[str, ...], points: Iterable[MountPoint]
+        self,
+        record: ContainerRecord,
+        layers: tuple[str, ...],
+        points: Iterable[MountPoint],
+        handed: HostDevices,
     ) -> runtime.ContainerSpec:
         """Return what the supervisor shall make; *points* are the container's mounts, in place.
 
@@ -403,11 +405,8 @@ class Starter:
             env=(*(v for link in links for v in variables(record, link)), *record.config.env),
         )
         record = record.changed(config=config)
-        reserved = self._reserved_devices() if config.devices else ()
-        hand = partial(handed_to, config, reserved=reserved)
-        handed, limits, host = await touch(
-            device_paths(config),
-            lambda: (hand(), io_limits(record.config.limits), read_host_files()),
+        limits, host = await touch(
+            device_paths(config), lambda: (io_limits(config.limits), read_host_files())
         )
         config = handed.added_to(config)
         record = record.changed(config=config)

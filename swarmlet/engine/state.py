@@ -18,6 +18,7 @@ import trio
 from overlay.topology import IPNetwork
 from swarmlet.engine.container import Container
 from swarmlet.engine.errors import Invalid, name_in_use
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.files.rootfs import has_runtimes_mtab
 from swarmlet.engine.images import ImageMounts
 from swarmlet.engine.lifecycle import Stage, Streak
@@ -40,7 +41,6 @@ from swarmlet.engine.records import (
 from swarmlet.engine.spec import MARK
 from swarmlet.engine.start import Starter
 from swarmlet.engine.table import Table, VolumeUsers
-from swarmlet.engine.taskids import DEVICES
 from swarmlet.engine.tasks import AnyContainer, TaskContainer, TaskContainers, TaskController
 from swarmlet.engine.volumes.mounts import remove_anonymous
 from swarmlet.engine.volumes.store import Volumes
@@ -92,6 +92,7 @@ class EngineState:
         self.table = Table()
         self.left = Notifier()  # a user has left a volume
         self.volumes = Volumes(state_dir / "volumes", self.left.ring)
+        self.executor = Executor(supervisor, self.volumes)
         self.volume_users = VolumeUsers(self.table, supervisor, self.volumes)
         self.volumes.keepers = self.volume_users.keepers
         self.networks = NetworkTable(
@@ -117,9 +118,8 @@ class EngineState:
         )
         self.tasks = TaskContainers(
             controller or TaskController(),
-            supervisor,
+            self.executor,
             images,
-            self.volumes,
             self.networks,
             self.amendments,
             self.bridge_address_of,
@@ -142,7 +142,6 @@ class EngineState:
             program_of=supervisor.programs.find,
             users_refused=supervisor.users_refused,
             spares=self.spares,
-            reserved_devices=self._reserved_devices,
         )
         self.image_mounts = ImageMounts(state_dir / "local" / "mounts", self.starter.layers)
 
@@ -154,11 +153,6 @@ class EngineState:
 
     def _records(self) -> list[ContainerRecord]:
         return [*self.table.records(), *self.amendments.records()]
-
-    def _reserved_devices(self) -> set[str]:
-        """The devices that the tasks of this node have for themselves."""
-        living = (state for state in self.supervisor.containers.values() if state.exit is None)
-        return {name for one in living for name in one.spec.annotations.get(DEVICES, "").split(",")}
 
     def find(self, reference: str) -> Container:
         """By id, by name, by the beginning of the id. Raises NoSuch, Invalid."""
@@ -290,7 +284,7 @@ class EngineState:
 
     async def remove_from_runtime(self, id_: str) -> None:
         try:
-            await self.supervisor.remove(id_, force=True)
+            await self.executor.remove(id_)
         except Exception as exc:
             logger.warning("container not removed id=%s reason=%s", id_, exc)
 

@@ -9,15 +9,15 @@ container, and from what users have changed (overrides.py).
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import field, replace
-from functools import partial
 from pathlib import PurePosixPath
 from signal import SIGKILL
 
 from swarmlet.engine.container import Container, Phase
-from swarmlet.engine.errors import Conflict, LocalError
+from swarmlet.engine.errors import Conflict
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.health.checker import HealthLog
 from swarmlet.engine.networks.table import NetworkTable
 from swarmlet.engine.overrides import Overrides
@@ -31,8 +31,8 @@ from swarmlet.engine.records import (
     PublishedPort,
 )
 from swarmlet.engine.spec import MARK, config_in
-from swarmlet.engine.taskids import TASK_ID, TASK_NAME, companion_of, dotted, task_of
-from swarmlet.engine.volumes.mounts import remove_volume
+from swarmlet.engine.taskids import TASK_ID, TASK_NAME, companion_of, task_of
+from swarmlet.engine.volumes.anonymous import anonymous_of, image_volumes_of, remove_unused
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
@@ -40,7 +40,6 @@ from swarmlet.images.store import ImageStore
 from swarmlet.model.identifiers import digest_in
 from swarmlet.runtime.spec import signal_number
 from swarmlet.runtime.state import ContainerState, Status
-from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.records import dataclass
 
 USE_A_VOLUME = "give its service a named volume for files that must stay"
@@ -129,17 +128,17 @@ class TaskContainers:
     def __init__(
         self,
         controller: TaskController,
-        supervisor: Supervisor,
+        executor: Executor,
         images: ImageStore,
-        volumes: Volumes,
         networks: NetworkTable,
         overrides: Overrides,
         bridge_address_of: Callable[[str], str],
     ) -> None:
         self.controller = controller
-        self._supervisor = supervisor
+        self._executor = executor
+        self._supervisor = executor.supervisor
         self._images = images
-        self._volumes = volumes
+        self._volumes = executor.volumes
         self._networks = networks
         self._overrides = overrides
         self._bridge_address_of = bridge_address_of
@@ -210,7 +209,7 @@ class TaskContainers:
     async def stop(self, container: TaskContainer, signal: str, grace: float | None) -> None:
         """Its service decides whether another container takes its place."""
         self.controller.note_end_by_hand(container.id)
-        await self._supervisor.stop(container.id, signal=signal or None, grace=grace)
+        await self._executor.stop(container.id, signal=signal, grace=grace)
 
     async def kill(self, container: TaskContainer, signal: str) -> None:
         if signal_number(signal) == SIGKILL:
@@ -312,35 +311,6 @@ class TaskContainers:
 def task_name_of(state: ContainerState) -> str:
     """The name that its service has given it."""
     return state.spec.annotations.get(TASK_NAME, state.id)
-
-
-# The anonymous volumes of tasks. Their names begin with the id of the task.
-
-
-def image_volume_prefix(container: str) -> str:
-    """How the volumes are called that a container has because its image says VOLUME."""
-    task = task_of(container)
-    return f"{task}-{dotted(container).partition(f'{task}.')[2]}.image-"
-
-
-def image_volumes_of(state: ContainerState) -> list[str]:
-    """Return the volumes that belong to this container alone, and are removed with its files."""
-    sources = (mount.source for mount in state.spec.mounts if mount.type == "volume")
-    names = (PurePosixPath(source).parent.name for source in sources)
-    return [name for name in names if name.startswith(image_volume_prefix(state.id))]
-
-
-def anonymous_of(volumes: Volumes, task: str) -> list[str]:
-    return [name for name, one in volumes.all(prefix=f"{task}-").items() if one.anonymous]
-
-
-async def remove_unused(volumes: Volumes, names: Iterable[str]) -> None:
-    """Not from under a container that has them by `--volumes-from`, whether it runs or not."""
-    for name in names:
-        with suppress(OSError, LocalError):  # `volume prune` takes what is left
-            # Most are asked for twice: with their container's files, and with its log.
-            if volumes.find(name) is not None:
-                await remove_volume(volumes, name, partial(volumes.keepers, name))
 
 
 # The files of a container that has exited. What is gone is refused, because the files of the

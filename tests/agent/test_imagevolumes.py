@@ -12,7 +12,7 @@ from swarmlet.agent.taskvolumes import clear_volumes, free_places, plan
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.engine.files.rootfs import Folder
 from swarmlet.engine.taskids import companion_id
-from swarmlet.engine.tasks import remove_unused
+from swarmlet.engine.volumes.anonymous import remove_unused
 from swarmlet.engine.volumes.store import Volumes
 from tests.agent.test_worker_faults import VICTIM, assigned
 

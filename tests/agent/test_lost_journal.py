@@ -49,6 +49,9 @@ class Started:
 class HeldImages(Images):
     def assign(self, assignment: object) -> None: ...
 
+    async def wait_assigned(self) -> None:
+        await trio.sleep_forever()
+
 
 @asynccontextmanager
 async def started(folder: Path, patch: pytest.MonkeyPatch) -> AsyncIterator[Started]:

@@ -214,7 +214,7 @@ async def test_a_node_fills_in_templates_outside_of_its_loop(monkeypatch) -> Non
     assignment = MagicMock()
     payload = PayloadView(id="c1", data=b'{{env "SLOT"}}', is_template=True)
     assignment.find = lambda _kind, id_, _class: payload if id_ == payload.id else None
-    others = {name: MagicMock() for name in ("supervisor", "images", "volumes", "network")}
+    others = {name: MagicMock() for name in ("executor", "images", "network")}
     making = ContainerFactory(place=PLACE, assignment=lambda: assignment, **others)
     config = FileReference(id="c1", name="conf", target="/conf")
     filled = await making.fill_in(task("SLOT={{.Task.Slot}}", configs=(config,)))

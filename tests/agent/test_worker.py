@@ -19,6 +19,7 @@ from swarmlet.agent.templates import Place
 from swarmlet.agent.worker import Worker
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.model import (
@@ -131,11 +132,10 @@ def assigned(desired: Desired, id_: TaskId = WEB) -> Assignment:
 async def working(state: ContainerState, *, slow: bool = False) -> AsyncIterator[Worker]:
     """A worker that has found the task's container as *state* says."""
     worker = Worker(
-        supervisor=Runtime(state),  # type: ignore[arg-type]
+        executor=Executor(Runtime(state), Volumes(Path("/nowhere"))),  # type: ignore[arg-type]
         images=Images(slow=slow),  # type: ignore[arg-type]
         network=Network(),  # type: ignore[arg-type]
         place=Place("n1", "n1", "x86_64"),
-        volumes=Volumes(Path("/nowhere")),
         connected=lambda: True,
         report=lambda *_: None,
         boundary=Boundary(Path("/nowhere")),

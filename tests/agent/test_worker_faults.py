@@ -19,6 +19,7 @@ from swarmlet.agent.templates import Place
 from swarmlet.agent.worker import Worker
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.model import (
     ContainerTemplate,
@@ -67,11 +68,10 @@ class Host:
     @asynccontextmanager
     async def daemon(self, assignment: Assignment) -> AsyncIterator[Worker]:
         worker = Worker(
-            supervisor=self.runtime,  # type: ignore[arg-type]
+            executor=Executor(self.runtime, self.volumes),  # type: ignore[arg-type]
             images=self.images,  # type: ignore[arg-type]
             network=self.network,  # type: ignore[arg-type]
             place=Place("n1", "n1", "x86_64"),
-            volumes=self.volumes,
             connected=lambda: self.is_connected,
             report=self.hear,
             boundary=self.boundary,

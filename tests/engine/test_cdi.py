@@ -168,7 +168,7 @@ async def test_only_what_ends_first_borrows_the_device_of_its_task(
     count,
 ):
     monkeypatch.setattr("swarmlet.engine.devices.read_registry", lambda: registry)
-    monkeypatch.setattr("swarmlet.agent.factory.touch", AsyncMock(side_effect=lambda _, do: do()))
+    monkeypatch.setattr("swarmlet.engine.executor.touch", AsyncMock(side_effect=lambda _, do: do()))
     asking = replace(PLAIN, devices=("gpu:1",))
     first = Sidecar(name="first", container=asking, init=True, restart=restart)
     given = with_one(asking, companions=(first,))

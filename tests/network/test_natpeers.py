@@ -116,7 +116,7 @@ async def test_a_change_of_relay_that_failed_halfway_is_undone(
 ) -> None:
     make = AsyncMock(side_effect=["", "it was killed", ""])
     do_without_threads(monkeypatch)
-    monkeypatch.setattr(nattunnel, "make_tunnel", make)
+    monkeypatch.setattr("swarmlet.network.encryption.make_tunnel", make)
     for name in "can_encrypt", "is_made", "greet":
         monkeypatch.setattr(nattunnel, name, lambda *_: True)
     end = nattunnel.NatTunnel(tmp_path, lambda: None)

@@ -17,8 +17,8 @@ import re
 import signal
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import field, replace
 from pathlib import Path
 from typing import Protocol
@@ -142,6 +142,31 @@ class HealthLog:
         has_changed = is_back or verdict.health is not self.status
         self.status, self.pauses = verdict.health, verdict.pauses
         return has_changed
+
+
+async def follow_health(
+    supervisor: Supervisor,
+    container: ContainerState,
+    check: Healthcheck,
+    log: HealthLog,
+    *,
+    publish: Tell,
+    changed: Callable[[Health], None],
+    until_unhealthy: bool,
+) -> str:
+    """Check the container again and again, keep its *log*, and *publish* its events.
+
+    With *until_unhealthy*, return what the check has said once the container is unhealthy.
+    """
+    verdicts = watch_health(supervisor, container.id, container.spec, check, publish)
+    async with aclosing(verdicts):
+        async for verdict in verdicts:
+            if log.note(verdict):
+                publish(verdict.action)
+                changed(verdict.health)
+            if until_unhealthy and verdict.health is Health.UNHEALTHY:
+                return reason_of(verdict.code, verdict.output)
+    raise AssertionError("a health check goes on for ever")
 
 
 async def watch_health(

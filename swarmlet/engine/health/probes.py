@@ -11,7 +11,6 @@ ready check, which sends clients to the tasks that can answer.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing
 from dataclasses import dataclass
 
 import trio
@@ -21,8 +20,8 @@ from swarmlet.engine.health.checker import (
     HealthLog,
     ask,
     ask_unless_paused,
+    follow_health,
     reason_of,
-    watch_health,
 )
 from swarmlet.engine.health.config import as_asked
 from swarmlet.model import ContainerTemplate, Healthcheck
@@ -76,19 +75,19 @@ class Probes:
         return self._made_at + self._gate.seconds_paused
 
     async def follow(
-        self, template: ContainerTemplate, follow_health: Callable[[], Awaitable[str]]
+        self, template: ContainerTemplate, unhealthy: Callable[[], Awaitable[str]]
     ) -> str:
-        """Return why the container is unhealthy, once it is; *follow_health* does the same."""
+        """Return why the container is unhealthy, once it is; *unhealthy* does the same."""
         start, ready = as_asked(template.start_check), as_asked(template.ready_check)
         if start is not None and (reason := await self._wait_started(start)):
             return reason
         if ready is None:
             self._set(False, "")
-            return await follow_health()
+            return await unhealthy()
         reasons: list[str] = []
 
         async def note_health() -> None:
-            reasons.append(await follow_health())
+            reasons.append(await unhealthy())
 
         await wait_any([lambda: self._follow_ready(ready), note_health])
         return reasons[0]
@@ -107,15 +106,15 @@ class Probes:
         def publish(action: str, /, **more: str) -> None:
             self._supervisor.tell(container.id, action, **more)
 
-        watching = watch_health(self._supervisor, container.id, container.spec, check, publish)
-        async with aclosing(watching):
-            async for verdict in watching:
-                if log.note(verdict):
-                    publish(verdict.action)
-                    tell(verdict.health)
-                if verdict.health is Health.UNHEALTHY:
-                    return reason_of(verdict.code, verdict.output)
-        raise AssertionError("a health check goes on for ever")
+        return await follow_health(
+            self._supervisor,
+            container,
+            check,
+            log,
+            publish=publish,
+            changed=tell,
+            until_unhealthy=True,
+        )
 
     async def _wait_started(self, check: Healthcheck) -> str:
         gate = self._gate
