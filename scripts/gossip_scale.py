@@ -1,4 +1,4 @@
-"""Simulate gossip from 10 to 10,000 members; write the table and the plot of docs/gossip-scale.md.
+"""Simulate gossip from 10 to 10,000 members; write the table and the plot of docs/benchmarks.md.
 
 scripts/gossip-scale                      10, 100 and 1,000 members: ten minutes on two cores
 scripts/gossip-scale --largest 10000      the whole of it: an hour, and 10 GB of memory
@@ -218,7 +218,7 @@ def plot(results: dict[tuple[int, int], list[Found]]) -> str:
 
 
 def write(results: dict[tuple[int, int], list[Found]]) -> None:
-    page = DOCS / "gossip-scale.md"
+    page = DOCS / "benchmarks.md"
     text = page.read_text()
     before, _, rest = text.partition(BEGIN)
     _, _, after = rest.partition(END)
@@ -235,7 +235,7 @@ def main() -> int:
     parser.add_argument("--largest", type=int, default=1_000, choices=SIZES)
     parser.add_argument("--workers", type=int, default=os.cpu_count(), metavar="N")
     parser.add_argument("--keep", type=Path, metavar="FILE", help="add to its results")
-    parser.add_argument("--write", action="store_true", help="write docs/gossip-scale.*")
+    parser.add_argument("--write", action="store_true", help="write the table and plot in docs/")
     options = parser.parse_args()
     began = time.monotonic()
     results = run(options.largest, options.workers, options.keep)

@@ -193,6 +193,13 @@ forge_programs() {
   for name in docker-compose node npm traefik; do ln -sf "../forge/bin/$name" "$1/bin/$name"; done
 }
 
+# example_programs: Redis and Mosquitto, for the images of the manual's examples, into build/examples.
+example_programs() {
+  [ ! -x build/examples/bin/redis-server ] || return 0
+  say "making build/examples"
+  from_forge build/examples redis-server=8 mosquitto=2 || say "no Redis and Mosquitto: the manual's examples are skipped"
+}
+
 # kubelet_program: Kubernetes' kubelet, for tests/cri, into build/kubernetes. conda-forge has it for x86-64 only.
 kubelet_program() {
   [ ! -x build/kubernetes/bin/kubelet ] || return 0

@@ -7,7 +7,7 @@ TLS between the servers and a sealed log included; etcd speaks plain TCP to its 
 its log unsealed, as it does by default. Both take their clients' requests without TLS.
 
 On a machine with other work to do, processor time is the figure to compare, and --rounds takes both
-sides in turns. docs/raft.md has what was found, and why.
+sides in turns. docs/benchmarks.md has the results.
 
 A start is measured after the same writes to both: each begins behind what it has put aside of them.
 Both also start with a log of 100,000 entries and no snapshot. For ours that is the worst case,

@@ -15,7 +15,6 @@ import trio
 
 from tests.engine.box import Box, box
 from tests.lab import Completed, eventually
-from tests.pages import DOCS, run_examples
 
 pytestmark = pytest.mark.level5
 
@@ -144,11 +143,6 @@ async def test_built_image_is_pushed_and_runs_from_the_registry(yard: tuple[Box,
     await b.swarmlet("image", "rm", name)
     assert await b.out("run", "--rm", f"localhost:5001/team/shop@{digest}") == "soup"
     await serving.kill()
-
-
-async def test_the_examples_on_the_page_run_as_they_stand(tmp_path: Path) -> None:
-    async with box() as b:
-        await run_examples(b.host, (DOCS / "images.md").read_text(), tmp_path)
 
 
 async def test_build_ends_when_its_client_goes(yard: tuple[Box, Path]) -> None:

@@ -14,7 +14,9 @@ from swarmlet.cli import main
 
 ROOT = Path(__file__).parents[2]
 #: In backticks, or as an example on a line of its own.
-COMMAND = re.compile(r"`(?:sudo )?swarmlet ([a-z-][^`]*)`|\n *(?:\$ |sudo )?swarmlet ([a-z-].*)")
+COMMAND = re.compile(
+    r"`(?:sudo )?swarmlet ([a-z-][^`]*)`|\n *(?:(?:\[h\d\])?\$ |sudo )?swarmlet ([a-z-].*)"
+)
 
 
 def texts_in_source():
@@ -30,13 +32,17 @@ def texts_in_source():
 
 
 def texts_in_manual():
-    for path in (ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted(ROOT.glob("docs/*.md"))):
-        yield path, path.read_text()
+    for path in (ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted(ROOT.glob("docs/**/*.md"))):
+        # Prose may begin a line with the product's name. Commands are in blocks or in backticks.
+        parts = re.split(r"(^```.*?^```$)", path.read_text(), flags=re.MULTILINE | re.DOTALL)
+        for part in parts:
+            yield path, part if part.startswith("```") else part.replace("\n", " ")
 
 
 def words_of(line):
     """Up to where the shell takes over."""
-    lexer = shlex.shlex(re.sub(r"\$\([^)]*\)", "VALUE", line), posix=True, punctuation_chars=True)
+    line = re.sub(r"\$\([^)]*\)", "VALUE", line).replace(" 2>", " >")
+    lexer = shlex.shlex(line, posix=True, punctuation_chars=True)
     lexer.whitespace_split = True
     for word in lexer:
         if set(word) <= set(lexer.punctuation_chars):

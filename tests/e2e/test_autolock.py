@@ -9,8 +9,7 @@ import pytest
 from tests.e2e.cluster import swarm
 from tests.e2e.test_recovery import info, managers_in, raft, voters
 from tests.lab import Lab, eventually
-from tests.pages import examples, matches
-from tests.raft.test_docs import PAGE
+from tests.pages import is_shown
 
 pytestmark = pytest.mark.level5
 
@@ -22,8 +21,7 @@ async def test_a_locked_manager_runs_its_tasks_and_waits_for_the_key_with_all_el
         await voters(h1, 3)
         await s.create("web", "--constraint", "node.hostname==h3")
         done = await h1.run("swarmlet", "update", "--autolock")
-        told = dict(examples(PAGE.read_text()))
-        assert matches(told["swarmlet update --autolock"], done.stdout), done.stdout
+        assert is_shown("security.md", "swarmlet update --autolock", done.stdout), done
         key = (await h1.run("swarmlet", "unlock-key", "-q")).stdout
         for host in (h2, h3):
             await eventually(

@@ -13,7 +13,7 @@ from tests.lab import eventually
 
 pytestmark = pytest.mark.level5
 
-MANUAL = Path(__file__).parents[2] / "docs/operating.md"
+MANUAL = Path(__file__).parents[2] / "docs/networking.md"
 
 
 async def test_only_the_named_clients_reach_a_port() -> None:

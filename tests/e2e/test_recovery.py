@@ -10,8 +10,7 @@ import pytest
 
 from tests.e2e.cluster import STOPS_SOON, Swarm, swarm
 from tests.lab import Host, eventually
-from tests.pages import examples, matches
-from tests.raft.test_docs import PAGE
+from tests.pages import is_shown
 
 pytestmark = pytest.mark.level5
 
@@ -75,9 +74,8 @@ async def test_the_last_manager_goes_on_alone_and_the_others_come_back() -> None
         assert asked.code != 0
         assert "This manager has a log up to entry" in asked.stdout
         assert "What only h2, h3 had is lost" in asked.stdout
-        told = dict(examples(PAGE.read_text()))
         done = await h1.run("swarmlet", "recover", "--yes")
-        assert matches(told["swarmlet recover --yes"], done.stdout), done.stdout
+        assert is_shown("backup.md", "swarmlet recover --yes", done.stdout), done
 
         await voters(h1, 1)
         nodes = await eventually(s.nodes)
@@ -276,9 +274,8 @@ async def test_every_manager_changes_the_key_of_its_log_also_one_that_was_away()
         h1, h2, h3 = s.hosts
         await voters(h1, 3)
         await h3.stop_daemon()
-        told = dict(examples(PAGE.read_text()))
         done = await h1.run("swarmlet", "update", "--rotate-log-key")
-        assert matches(told["swarmlet update --rotate-log-key"], done.stdout), done.stdout
+        assert is_shown("security.md", "swarmlet update --rotate-log-key", done.stdout), done
         for host in (h1, h2):
             await has_key(host, 1)
             assert keys(host) == {"log-1.key"}

@@ -107,8 +107,8 @@ async def make_backup(call: Call) -> Answer:
     if doubt and not allow_stale:
         raise ApiError(
             503,
-            "no leader confirms that this manager has the latest changes; `swarmlet backup "
-            f"--allow-stale` saves what it has: {doubt}",
+            "no leader confirms that this manager has the latest changes; with --allow-stale "
+            f"the backup saves what it has: {doubt}",
         )
     if len(data) > FILE_BYTES_MAX:
         raise ApiError(
