@@ -138,7 +138,7 @@ class PeerSource:
 
     async def _ask(self, request: BlobRequest) -> tuple[FrameStream, object]:
         if self._idle:
-            # An older node hangs up after each blob.
+            # The other node may have closed a connection that was idle.
             with suppress(OSError, EOFError), trio.move_on_after(KEPT_PATIENCE):
                 return await self._ask_on(self._idle.pop(), request)
         return await self._ask_on(await self._dial(self._node), request)

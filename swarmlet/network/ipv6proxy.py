@@ -68,7 +68,7 @@ logger = logging.getLogger(__name__)
 # tells of a new socket, so the containers' are looked at: often at first, when servers start.
 #
 # Of a port of the mesh all nodes have to know. So it is reported with the task, and the leader
-# tells them (topology.py). A node of an older release reports none, and is sent no such client.
+# tells them (topology.py).
 
 
 #: Seconds from one look to the next, at least and at most. A look takes 2 ms.

@@ -13,7 +13,6 @@ from swarmlet.api.containers.logoptions import (
     LogOptions,
     read_runs,
     write_details,
-    write_entries,
     write_runs,
 )
 from swarmlet.docker.multiplexing import (
@@ -99,20 +98,18 @@ async def test_details_name_node_service_and_task(web: Api) -> None:
 
 
 @pytest.mark.parametrize("details", [False, True])
-def test_the_leader_reads_runs_as_it_reads_the_single_lines_of_older_nodes(details: bool) -> None:
+def test_the_leader_reads_the_lines_that_a_node_has_joined_into_runs(details: bool) -> None:
     options, said = LogOptions(timestamps=True, details=details), {"tag": "a b,c"}
     written = [
         ("stdout", "1", [b"one two\n", b"\n", b"three\rfour\n"]),
         ("stderr", "2", [b"cut", b" off\n"]),
     ]
     in_runs = FrameReader().feed(write_runs(options, written, said))
-    singly = FrameReader().feed(write_entries(options, written, said, terminal=False))
-    assert (len(in_runs), len(singly)) == (3, 5)
-    for sent in (in_runs, singly):
-        told, runs = read_runs(options, sent)
-        found = [(at, line) for _, at, some in runs for line in some]
-        assert found == [(at, line) for _, at, some in written for line in some]
-        assert read_details(told) == (said if details else {})
+    assert len(in_runs) == 3
+    told, runs = read_runs(options, in_runs)
+    found = [(at, line) for _, at, some in runs for line in some]
+    assert found == [(at, line) for _, at, some in written for line in some]
+    assert read_details(told) == (said if details else {})
 
 
 def test_details_are_quoted_so_that_the_client_can_split_them() -> None:
@@ -402,12 +399,8 @@ async def test_any_manager_reads_logs_and_a_worker_does_not(web: Api) -> None:
 
 
 async def test_logs_of_a_node_are_for_managers_only(web: Api) -> None:
-    task = next(t for t in web.fake.cluster.state.tasks.values() if t.node == H3)
-    target = f"/swarmlet/tasks/{task.id}/logs?{ALL}"
-    reply = await web.call("GET", target, node=H3, peer=Peer(H1, Role.WORKER))
+    reply = await web.call("GET", "/swarmlet/logs", node=H3, peer=Peer(H1, Role.WORKER))
     assert reply.status == 403
-    reply = await web.call("GET", target, node=H3, peer=Peer(H1, Role.MANAGER))
-    assert reply.status == 200
 
 
 async def test_container_logs_by_name_id_and_beginning(web: Api) -> None:

@@ -70,16 +70,6 @@ async def test_a_node_is_dialled_once_for_all_its_tasks(web: Api) -> None:
     assert len(web.fake.dialled) == 2
 
 
-async def test_a_node_that_knows_no_bundles_is_asked_for_each_task(web: Api) -> None:
-    answer_with(web, H2)
-    written = write_in_turns(web, 50)
-    assert lines((await web.call("GET", TARGET)).text) == written
-    assert len(web.fake.dialled) == 2 + 3
-    upstream = await follow(web, "tail=1")
-    assert written[-5] in await lines_until(upstream, written[-5])  # of a task on that node
-    await upstream.aclose()
-
-
 async def test_the_leader_holds_a_share_of_each_log_and_few_of_its_lines(
     web: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -371,26 +361,6 @@ async def test_a_node_that_is_back_does_not_show_what_the_tail_left_out(web: Api
     web.fake.unreachable.clear()
     said = await lines_until(upstream, "new")
     assert [line for line in said if "warning" not in line] == ["c", "new"]
-    await upstream.aclose()
-
-
-@pytest.mark.usefixtures("eager")
-async def test_nothing_piles_up_for_an_older_node_that_is_asked_again_and_again(
-    web: Api, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    answer_with(web, H2)
-    web.fake.nodes[H2].supervisor.containers.clear()
-    opened, send = list[Kind](), Bundle.send
-
-    def note(bundle: Bundle, kind: Kind, *more: Any) -> None:
-        opened.append(kind)
-        send(bundle, kind, *more)
-
-    monkeypatch.setattr(Bundle, "send", note)
-    upstream = await follow(web, "")
-    while len(web.fake.dialled) < 20:  # noqa: ASYNC110 (nothing tells of it)
-        await trio.sleep(0.01)
-    assert opened.count(Kind.OPEN) <= 6
     await upstream.aclose()
 
 

@@ -23,7 +23,7 @@ def test_every_form_gives_back_its_task_and_attempt(task, attempt):
         found = taskids.task_of(id_), taskids.attempt_of(id_), taskids.companion_of(id_)
         assert found == (task, attempt, name)
     assert own.startswith(task)
-    assert (taskids.dotted(own), taskids.undotted(old)) == (old, own)
+    assert taskids.dotted(own) == old
 
 
 @given(HEX_TASKS, ATTEMPTS)
@@ -36,4 +36,4 @@ def test_both_ids_of_a_new_task_are_as_dockers(task, attempt):
 
 def test_the_id_of_a_container_run_by_hand_is_left_whole():
     id_ = "3f2a9c81d07e0000" * 4
-    assert taskids.task_of(id_) == taskids.dotted(id_) == taskids.undotted(id_) == id_
+    assert taskids.task_of(id_) == taskids.dotted(id_) == id_

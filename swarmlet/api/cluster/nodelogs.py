@@ -47,7 +47,6 @@ class _Link:
 
     def __init__(self) -> None:
         self.problem = ""  # why it is over
-        self.is_older = False  # the node knows no bundles
         self._bundle = Bundle()
         self._open: dict[int, _Coming] = {}
         self._numbers = count(1)
@@ -159,19 +158,10 @@ class NodeLogs:
             Broken, ControlError: why the log is not whole.
         """
         link = self._links.get(node)
-        if link is None or (link.problem and not link.is_older):
+        if link is None or link.problem:
             link = self._links[node] = _Link()
             self._nursery.start_soon(self._connect, node, link)
-        if not link.is_older:
-            try:
-                async with aclosing(link.read(id_, options)) as log:
-                    async for data in log:
-                        yield data
-                return
-            except Broken:
-                if not link.is_older:  # it may have turned out meanwhile
-                    raise
-        async with aclosing(self._read_alone(node, id_, options)) as log:
+        async with aclosing(link.read(id_, options)) as log:
             async for data in log:
                 yield data
 
@@ -185,31 +175,8 @@ class NodeLogs:
                 if head.is_upgraded:
                     await link.carry(upstream.raw(), math.inf if self._follow else patience)
                 else:
-                    link.is_older = head.status == 404
                     link.end(f"it answered with status {head.status}")
         except (ControlError, Broken) as exc:
             link.end(str(exc))
         except trio.TooSlowError:
             link.end(_too_slow(patience))
-
-    async def _read_alone(
-        self, node: NodeId, id_: str, options: LogOptions
-    ) -> AsyncGenerator[bytes]:
-        patience = self._patience(node)
-        try:
-            async with aclosing(Upstream(await self._own.dial_api(node, looks=True))) as upstream:
-                with trio.fail_after(patience):
-                    target = f"/swarmlet/tasks/{id_}/logs?{write_query(options)}"
-                    head = await upstream.request("GET", target)
-                if head.status == 404:
-                    raise NotFound("container of task", id_)
-                if head.status != 200:
-                    raise Broken(f"it answered with status {head.status}")
-                while True:
-                    with trio.fail_after(math.inf if options.follow else patience):
-                        data = await upstream.receive()
-                    if not data:
-                        return
-                    yield data
-        except trio.TooSlowError:
-            raise Broken(_too_slow(patience)) from None

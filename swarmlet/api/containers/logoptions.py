@@ -92,7 +92,6 @@ def write_query(options: LogOptions) -> str:
         "tail": "all" if options.tail is None else str(options.tail),
         "timestamps": 1,
         "details": int(options.details),
-        "runs": 1,  # older nodes do not know it, and send a frame for each line
         "container": options.container or "",
         "piece": options.piece_bytes,
     }
@@ -152,7 +151,7 @@ def write_runs(
 def read_runs(
     options: LogOptions, frames: Iterable[tuple[int, bytes]]
 ) -> tuple[bytes, list[Entries]]:
-    """Return details and entries of *frames* of write_runs(), or of an older node's lines."""
+    """Return details and entries of *frames* of write_runs()."""
     details, entries, has_details = b"", [], options.details
     for stream, frame in frames:
         time_text, _, text = frame.partition(b" ")

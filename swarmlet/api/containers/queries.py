@@ -51,7 +51,7 @@ from swarmlet.docker.multiplexing import content_type
 from swarmlet.engine.errors import NoSuch
 from swarmlet.engine.networks.ports import parse_exposed
 from swarmlet.engine.records import BUILT_IN_IDS, Attachment
-from swarmlet.engine.taskids import TASK_ID, attempt_of, companion_of, is_by_key, undotted, with_key
+from swarmlet.engine.taskids import TASK_ID, attempt_of, companion_of, is_by_key, with_key
 from swarmlet.http.exchange import (
     Answer,
     ApiError,
@@ -123,7 +123,7 @@ async def list_containers(call: Call) -> Answer:
     if "id" in filters:
         keyed = keyed_ids(node) if wants_all else {}
         # As with Docker an empty id is nobody's: `rm -f $(ps -qf id=$UNSET)` must not take all.
-        ids = tuple(form for one in filter(None, filters["id"]) for form in (one, undotted(one)))
+        ids = tuple(filter(None, filters["id"]))
         containers = [
             c for c in containers if c.id.startswith(ids) or keyed.get(c.id, "").startswith(ids)
         ]
@@ -289,19 +289,6 @@ async def container_logs(call: Call) -> Answer:
     return _stream_logs(call, [log], times.to_write, details, terminal=found.config.tty)
 
 
-async def task_logs(call: Call) -> Answer:
-    """What an older leader asks of the task's node: the logs of all its lives here, in frames."""
-    options = parse_log_options(call.request.query)
-    states = containers_of_task(call.node, call.params["id"], options.container or "")
-    if not states:
-        raise NotFound("container of task", call.params["id"])
-    # Opened before the head is sent, so that "no log" can still be an error.
-    logs = await open_logs(call.node, states, options)
-    in_runs = call.request.query.flag("runs")
-    details = states[-1].spec.log.attributes
-    return _stream_logs(call, logs, options, details, terminal=False, in_runs=in_runs)
-
-
 async def bundled_logs(call: Call) -> Answer:
     """What a manager asks of a node: the logs of many tasks on one stream."""
     from swarmlet.api.containers.logbundle import BundledLogs  # a host alone has no use for it
@@ -355,9 +342,8 @@ def _stream_logs(
     details: Mapping[str, str],
     *,
     terminal: bool,
-    in_runs: bool = False,
 ) -> Answer:
-    write = write_runs if in_runs else partial(write_entries, terminal=terminal)
+    write = partial(write_entries, terminal=terminal)
 
     async def produce(send: Send) -> None:
         try:
@@ -533,6 +519,5 @@ ROUTES = (
     Route("GET", "/containers/json", list_containers, Right.NODE),
     Route("GET", "/containers/{id...}/json", inspect_as_docker, Right.NODE),
     Route("GET", "/containers/{id}/logs", on_any_node(container_logs), Right.NODE),
-    Route("GET", "/swarmlet/tasks/{id}/logs", task_logs, Right.NODE),
     Route("GET", "/swarmlet/logs", bundled_logs, Right.NODE),
 )

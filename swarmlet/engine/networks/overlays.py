@@ -354,10 +354,7 @@ def _grants(told: Lease, asked: Attachment) -> bool:
 
 
 def _with_address(asked: Attachment, told: Lease) -> Attachment:
-    """Raises Refused."""
     has = replace(asked, address=told.address, mac=told.mac)
-    if asked.asked_ipv6 not in ("", asked.asked_address) and not told.address_ipv6:
-        raise Refused("the leader's release gives no addresses of --ip6: upgrade it first", 409)
     if asked.swarm is None or not asked.swarm.subnet_ipv6:
         return has
     subnets = asked.swarm.subnet, asked.swarm.subnet_ipv6
