@@ -44,6 +44,8 @@ from swarmlet.util.boundary import Boundary
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Notifier, Turns
+lazy from swarmlet.images.credentials import decode_credentials_untrusted
+lazy from swarmlet.images.registry import open_sources
 
 if TYPE_CHECKING:
     from swarmlet.transport import FrameStream
@@ -463,10 +465,6 @@ class Images:
         """Read it from its registry; False as soon as a node has it that was not tried."""
         if registry_auth is None:
             raise ImageNotFound("no other node has it, and `--pull never` leaves out its registry")
-        # Imported late: most nodes at the edge never speak to a registry.
-        from swarmlet.images.credentials import decode_credentials_untrusted
-        from swarmlet.images.registry import open_sources
-
         reference = parse_reference(f"{name}@{digest}")
         credentials = decode_credentials_untrusted(registry_auth)
         with trio.move_on_after(REGISTRY_PATIENCE) as scope:

@@ -14,6 +14,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
+lazy import yaml
+
 from swarmlet.engine.cdi import Edits, Registry, read_document, with_libraries
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.jsontext import parse_json
@@ -116,8 +118,6 @@ def _load(path: str) -> Any:
     text = Path(path).read_bytes()
     if path.endswith(".json"):
         return parse_json(text)
-    import yaml  # most hosts have no such file
-
     try:
         return yaml.safe_load(text)
     except yaml.YAMLError as exc:

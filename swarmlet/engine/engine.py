@@ -61,6 +61,7 @@ from swarmlet.runtime.logs.options import read_log
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import signal_number, validate_resources
 from swarmlet.util.unusable import BadVolume
+lazy from swarmlet.engine.files.commit import commit
 
 logger = logging.getLogger(__name__)
 
@@ -475,8 +476,6 @@ class Engine(EngineState):
 
         *as_image* says how it starts, given how *base* does.
         """
-        from swarmlet.engine.files.commit import commit  # only commits need it
-
         image = self.images.find(Digest(base))
         return await commit(
             self.images,

@@ -20,6 +20,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 import trio
+lazy from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from overlay.hostaddresses import read_local_routes
 from overlay.modules import has_module
@@ -260,8 +261,6 @@ def _new_key(number: int) -> TunnelKey:
 
 def new_key_pair() -> tuple[str, str]:
     """Return a private key and its public half, as WireGuard's tools have them."""
-    from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
-
     key = X25519PrivateKey.generate()
     private, public = key.private_bytes_raw(), key.public_key().public_bytes_raw()
     return b64encode(private).decode(), b64encode(public).decode()

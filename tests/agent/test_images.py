@@ -14,7 +14,6 @@ import trio
 from swarmlet.agent.images import FETCH_ATTEMPTS, READER_PATIENCE, Images, telling
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ImageView, ItemKey, Kind, NodeView
-from swarmlet.images import registry
 from swarmlet.images.errors import BlobComing, BlobNotFound, ImageNotFound, NoPlatform
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest
@@ -154,7 +153,9 @@ class Site:
         patch.setattr(self.store, "fetch", self._fetch)
         patch.setattr(self.store, "unpack", AsyncMock(return_value=()))
         patch.setattr(self.store, "find", Mock())
-        patch.setattr(registry, "open_sources", lambda *_, **__: nullcontext(["registry"]))
+        patch.setattr(
+            "swarmlet.agent.images.open_sources", lambda *_, **__: nullcontext(["registry"])
+        )
 
     async def _fetch(self, digest: Digest, *sources: object, reference: str, **_: object) -> None:
         if sources == ("registry",):

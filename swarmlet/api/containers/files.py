@@ -41,6 +41,7 @@ from swarmlet.http.serving import BODY_SECONDS
 from swarmlet.images.peers import complete_image
 from swarmlet.images.reference import parse_reference
 from swarmlet.util.waiting import Stopped, run_unless
+lazy from swarmlet.engine.files import archives
 
 if TYPE_CHECKING:
     from swarmlet.engine.files.archives import PathStat
@@ -96,16 +97,12 @@ def _stat_header(found: PathStat) -> Headers:
 
 
 async def stat_archive(call: Call) -> Answer:
-    from swarmlet.engine.files import archives
-
     async with _files(call, find_container(call.node, call.params["id"])) as subject:
         found = await archives.stat_path(subject, _path(call))
     return Response(200, b"", _stat_header(found))
 
 
 async def get_archive(call: Call) -> Answer:
-    from swarmlet.engine.files import archives
-
     container, path = find_container(call.node, call.params["id"]), _path(call)
     check = partial(_check, call.node, container, path)
     async with _files(call, container, reads=path) as subject:
@@ -125,8 +122,6 @@ async def put_archive(call: Call) -> Answer:
 
 
 async def _put_archive(call: Call) -> Response:
-    from swarmlet.engine.files import archives
-
     query = call.request.query
     container, path = find_container(call.node, call.params["id"]), _path(call)
     user = container.config.user if query.flag("copyUIDGID") else ""
@@ -159,8 +154,6 @@ async def _receive_giving_way(body: Body, container: AnyContainer) -> bytes:
 
 
 async def export_container(call: Call) -> Answer:
-    from swarmlet.engine.files import archives
-
     container = find_container(call.node, call.params["id"])
     check = partial(_check, call.node, container)
     check()  # while a refusal can still be told
@@ -174,8 +167,6 @@ async def export_container(call: Call) -> Answer:
 
 
 async def list_changes(call: Call) -> Answer:
-    from swarmlet.engine.files import archives
-
     container = find_container(call.node, call.params["id"])
     async with _files(call, container) as subject:
         changes = await archives.pack_changes(subject)

@@ -54,6 +54,7 @@ from swarmlet.images.manifest import Platform
 from swarmlet.runtime.external.programs import notices
 from swarmlet.runtime.spec import signal_number
 from swarmlet.util.waiting import Turns
+lazy from swarmlet.api.containers.logservers import server_notices
 
 # Containers run by hand beside a task: in its namespaces to debug it, or with its volumes.
 #
@@ -161,8 +162,6 @@ async def create_container(call: Call) -> Answer:
     if (host := Fields(body).child("HostConfig")) is not None:
         warnings += discarded_of_host(host)
     if f"{container.record.config.log_driver}-address" in SCHEMES:
-        from swarmlet.api.containers.logservers import server_notices  # few containers have one
-
         warnings += await server_notices(container.record.config)
     return json_response({"Id": container.id, "Warnings": warnings}, 201)
 

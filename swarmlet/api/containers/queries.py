@@ -72,6 +72,7 @@ from swarmlet.runtime.logs.follow import LogCut
 from swarmlet.runtime.rootfs import Place, upper_of
 from swarmlet.runtime.state import ContainerState
 from swarmlet.util.numerals import SHORT_ID, is_number
+lazy from swarmlet.api.containers.logbundle import BundledLogs
 
 FILTERS = (
     "ancestor",
@@ -291,8 +292,6 @@ async def container_logs(call: Call) -> Answer:
 
 async def bundled_logs(call: Call) -> Answer:
     """What a manager asks of a node: the logs of many tasks on one stream."""
-    from swarmlet.api.containers.logbundle import BundledLogs  # a host alone has no use for it
-
     return Upgraded(BundledLogs(call.request, partial(read_task, call.node)).serve)
 
 

@@ -21,6 +21,7 @@ from swarmlet.http.exchange import Answer, ApiError, Response
 from swarmlet.http.upstream import FORWARDED
 from swarmlet.model import NodeId, Role
 from swarmlet.model.identifiers import is_row_of
+lazy from swarmlet.api.cluster.containerlookup import look_for
 
 #: The leader's time to say where a container is.
 #: A new leader first has to hear from the node that has the container.
@@ -86,8 +87,6 @@ async def _ask_where(call: Call, reference: str, rows: bool) -> tuple[NodeId, st
     if not (is_own and here.state is LocalState.ACTIVE and here.role is Role.MANAGER):
         return None
     if call.node.control is not None:
-        from swarmlet.api.cluster.containerlookup import look_for  # with a swarm
-
         document = await look_for(call, reference, rows=rows)
     else:
         document = await _ask_leader(call, reference, rows)

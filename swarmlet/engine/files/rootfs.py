@@ -24,6 +24,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TypeAlias
+lazy from concurrent.futures import Future
 
 from swarmlet.engine.errors import Invalid
 from swarmlet.fields.values import split_user
@@ -204,8 +205,6 @@ def surely_lacks(view: View, path: str) -> bool:
 
 def _run_alone[T](work: Callable[[], T]) -> T:
     """Run *work* in a thread that ends with it, and what namespaces it has made with the thread."""
-    from concurrent.futures import Future  # many builds do without it
-
     done = Future[T]()
 
     def run() -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from functools import lru_cache
+lazy import hashlib
 
 from swarmlet.docker.units import parse_size
 from swarmlet.runtime import syscalls as linux
@@ -136,8 +137,6 @@ def _mask(word: str, device: str) -> str:
 @lru_cache(maxsize=256)
 def _fingerprint(password: str, device: str) -> str:
     """Lets a deployment see that a password has changed. Slow and short, to give little away."""
-    import hashlib  # few hosts have such a volume
-
     secret, salt = (text.encode(errors="replace") for text in (password, device))
     return hashlib.pbkdf2_hmac("sha256", secret, salt, 10_000).hex()[:5]
 
