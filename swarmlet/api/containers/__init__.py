@@ -1,20 +1,19 @@
-"""Calls on containers: those run by hand on this node, and those of tasks, wherever they run.
+"""The API's calls on containers, whoever owns them and on whichever node they run.
 
-Whose container is it
-    lookup.py      this node's containers in one view: tasks' and those run by hand
-    remote.py     a task's container on another node: a manager hands the call to that node
+Finding the container
+    lookup.py     by id or name on this node; remote.py hands a call to the node that has the task
 
-What can be asked
-    queries.py    list, inspect, logs (their query: logoptions.py); usage.py top, stats
-    logagents.py  a chunk and a time for each line of a log, as other programs expect them
-    logbundle.py  the logs of many tasks on one stream, for the leader
-    lifecycle.py  create, start, stop, change, remove; projects.py holds Compose's starts until
-                  it listens
-    files.py      cp, diff, export, commit
-    attach.py     the streams of a container's own process; execs.py of a further one: both are
-                  carried over an upgraded connection by streams.py
+The calls
+    lifecycle.py  create, start, stop, update, remove. recreate.py, projects.py and logservers.py
+                  help with the needs of particular clients.
+    queries.py    list, inspect and logs, with logoptions.py and logagents.py
+    logbundle.py  the logs of many tasks on one stream, for a manager
+    usage.py      top and stats
+    files.py      cp, diff, export and commit
+    attach.py     the streams of a container's process, and execs.py those of a further one. Both
+                  are carried over an upgraded connection by streams.py.
+    portforward.py  a connection to a container's port
 
-What always holds
-    - Containers run by hand obey to the word. What becomes of a task's container is its service's
-      policy: calls that would cross it are refused with the command that does it.
+A handler reads the request, passes the container to the engine and writes the answer. The engine
+refuses what only a task's service may change, and names the command that does it.
 """
