@@ -129,12 +129,26 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.fixture
 def first_release(tmp_path: Path) -> Path:
-    """A folder with the packages of the first release."""
-    from tests.lab import LabError  # slow to load, and few runs need it
-    from tests.lab.release import RELEASED, export
+    """A directory with the packages of the first release."""
+    from tests.lab.release import RELEASED  # slow to load, and few runs need it
+
+    return _exported(RELEASED, tmp_path)
+
+
+@pytest.fixture
+def last_release(tmp_path: Path) -> Path:
+    """A directory with the packages of the release before this one."""
+    from tests.lab.release import LAST
+
+    return _exported(LAST, tmp_path)
+
+
+def _exported(commit: str, tmp_path: Path) -> Path:
+    from tests.lab import LabError
+    from tests.lab.release import export
 
     try:
-        export(RELEASED, tmp_path)
+        export(commit, tmp_path)
     except LabError as error:
         pytest.skip(f"without the history there is no release: {error}")
     return tmp_path

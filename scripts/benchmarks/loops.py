@@ -26,6 +26,7 @@ from swarmlet.manager.allocator import INGRESS_NAME
 from swarmlet.manager.assignments import Assignments, Plan
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.decisions import Attempt, Decision, Decisions, Steps, straight
+from swarmlet.manager.levels import OLDEST
 from swarmlet.manager.nodetasks import roster_of
 from swarmlet.manager.sessions import TOLD_A_STEP
 from swarmlet.manager.taskindex import TaskIndex
@@ -521,7 +522,9 @@ ASKED: list[tuple[str, Shape, list[Callable[[Scene], None]]]] = [
 
 def _node(number: int) -> Node:
     name = f"n{number:04}"
-    facts = NodeFacts(hostname=name, nano_cpus=4 * 10**9, memory_bytes=8 << 30, address="10.0.0.1")
+    facts = NodeFacts(
+        schema=OLDEST, hostname=name, nano_cpus=4 * 10**9, memory_bytes=8 << 30, address="10.0.0.1"
+    )
     spec = NodeSpec(role=Role.WORKER, labels={"zone": str(number % 5), "rack": str(number // 50)})
     return Node(id=NodeId(name), spec=spec, facts=facts, version=1)
 

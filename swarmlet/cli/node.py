@@ -72,7 +72,7 @@ def _row(
     state = document["Status"]["State"].capitalize()
     faults = [
         f"{name.lower()} {fault}"
-        for name in ("Address", "Clock", "Disk", "Host", "Ingress", "Tasks")
+        for name in ("Address", "Clock", "Disk", "Host", "Ingress", "Release", "Tasks")
         if (fault := document["Status"].get(name))
     ]
     is_own = document["ID"] == swarm["NodeID"]

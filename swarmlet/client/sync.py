@@ -19,7 +19,7 @@ if TYPE_CHECKING:  # typing takes 3 ms to load
 DEFAULT_HOST = "unix:///run/swarmlet/swarmlet.sock"
 #: Not the newest: the daemon that runs may be older than this command, until it is restarted.
 API_PREFIX = "/v1.50"
-#: Some older daemons show a task's container by the task's id only to a client of this name.
+#: By this name the daemon tells our command line from Docker's, which expects Docker's quirks.
 USER_AGENT = "swarmlet"
 CONNECT_SECONDS = 5.0
 #: The longest wait for an answer: a change needs the managers to agree, a join its certificate.
@@ -61,18 +61,13 @@ class Client:
         seconds: float | None = None,
     ) -> None:
         """*warn* gets what the daemon says beside an answer; *seconds* is the wait for one."""
-        self._own_seconds = seconds
+        self._seconds = ANSWER_SECONDS if seconds is None else seconds
         self.host = host
         self._warn = warn
         #: The last of those warnings. Empty it before a call to see whether that brings one.
         self.warning = ""
         self.path = socket_path(host)
         self._idle: list[Connection] = []  # taken and given back whole: signals call, too
-
-    @property
-    def _seconds(self) -> float:
-        """Looked up for each call: the first release's programs could only set the constant."""
-        return ANSWER_SECONDS if self._own_seconds is None else self._own_seconds
 
     def close(self) -> None:
         """Let go of the connections that are kept."""

@@ -79,11 +79,9 @@ SNAPSHOT_FORMAT = 1
 #: The version of the records. The first change of a record after a release raises it, so each
 #: release has one (tests/cluster/test_records.py insists).
 SCHEMA: Final = 25
-#: Tables that the first SCHEMA did not have, with the one that brought them. An older manager can
+#: Tables that the previous release lacks, with the SCHEMA that brought them. An older manager can
 #: apply no change of them, so they are used once all managers know them (manager/levels.py).
 SINCE: Final[Mapping[Table, int]] = {
-    Table.IMAGE_TAG: 9,
-    Table.CONTAINER_ENDPOINT: 9,
     Table.BINDING: 25,
 }
 #: Bytes of a change that a user asks for, and of one that the managers need themselves: a record

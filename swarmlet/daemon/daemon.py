@@ -155,7 +155,6 @@ class Daemon:
             ),
             pools=pools_of(settings.address_pools),
         )
-        self.local = self.standalone  # its name in the first release
         self.images.in_use = self.needed_images
         self._belonging: MembershipController | None = None
         self._nursery: trio.Nursery | None = None
@@ -391,8 +390,6 @@ class Daemon:
         from swarmlet.daemon.gossipstate import NodeGossipState
 
         return NodeGossipState(self.node)
-
-    neighbourhood = gossip_state  # its name in the first release
 
     @property
     def sharing(self) -> NodeSharing:

@@ -26,8 +26,7 @@ from swarmlet.images.errors import (
 )
 from swarmlet.images.reference import NO_REGISTRY, parse_reference
 from swarmlet.images.store import ImageStore
-from swarmlet.manager.errors import ControlError
-from swarmlet.manager.errors import NoSuchImage as NoSuchImage  # here in the first release
+from swarmlet.manager.errors import ControlError, NoSuchImage
 from swarmlet.manager.imagepins import PinImage, Pinned, images_in, pin, put_image
 from swarmlet.manager.leadership import Leadership
 from swarmlet.model import ImageTag, NodeState, Role, Service, ServiceId, ServiceSpec, Table

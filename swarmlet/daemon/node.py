@@ -633,7 +633,3 @@ class Node:
                 await self.twins.serve(stream, first)
             case _:
                 raise BadMessage(f"{type(first).__name__} does not begin a sync stream")
-
-    @property
-    def neighbours(self) -> NodeGossip:
-        return self.gossip  # as the first release called it

@@ -32,20 +32,15 @@ logger = logging.getLogger(__name__)
 #     leader                                     follower
 #     RaftHello(snapshot, resumes)       ->
 #     SnapshotHeader                     ->
-#                                        <-      SnapshotHeld(chunks), if the leader resumes
+#                                        <-      SnapshotHeld(chunks)
 #     FROM position                      ->
 #     CHUNK, CHUNK, ..., END             ->
 #                                        <-      SnapshotReceipt, also at once if it is not wanted
-#
-# A release that knows nothing of resuming is understood: a follower that says no SnapshotHeld gets
-# all chunks, and a leader that names no position sends them all.
 
 
 #: First byte of a frame.
 CHUNK, END, FROM = b"c", b"e", b"f"
 POSITION_BYTES: Final = 4
-#: Seconds without SnapshotHeld after which a follower counts as an older release.
-HELD_PATIENCE: Final = 5.0
 
 
 async def send_snapshot(stream: FrameStream, header: SnapshotHeader, chunks: ChunksFrom) -> None:
@@ -56,11 +51,9 @@ async def send_snapshot(stream: FrameStream, header: SnapshotHeader, chunks: Chu
     """
     try:
         await stream.send(header)
-        answer: object = None
-        with trio.move_on_after(HELD_PATIENCE):
-            answer = await stream.receive()
-        if answer is None or isinstance(answer, SnapshotHeld):
-            held = answer.chunks if answer is not None else 0
+        answer = await stream.receive()
+        if isinstance(answer, SnapshotHeld):
+            held = answer.chunks
             if held:
                 await stream.send_bodies([FROM + held.to_bytes(POSITION_BYTES, "big")])
             async with aclosing(chunks(held)) as coming:
@@ -68,8 +61,6 @@ async def send_snapshot(stream: FrameStream, header: SnapshotHeader, chunks: Chu
                     await stream.send_bodies([CHUNK + chunk])
             await stream.send_bodies([END])
             answer = await stream.receive()
-            if isinstance(answer, SnapshotHeld):  # it came late
-                answer = await stream.receive()
     except (EndOfStream, BadMessage) as exc:
         raise OSError(f"the snapshot did not arrive: {exc}") from exc
     if not isinstance(answer, SnapshotReceipt) or answer.error:
@@ -77,17 +68,14 @@ async def send_snapshot(stream: FrameStream, header: SnapshotHeader, chunks: Chu
         raise OSError(f"the snapshot was refused: {reason}")
 
 
-async def receive_snapshot(
-    stream: FrameStream, hello: RaftHello, sender: ServerId, replica: Replica
-) -> None:
+async def receive_snapshot(stream: FrameStream, sender: ServerId, replica: Replica) -> None:
     """Take in the snapshot that *stream* brings, and say how that went."""
     header = await stream.receive()
     if not isinstance(header, SnapshotHeader):
         raise BadMessage("a snapshot begins with its header")
 
     async def chunks(held: int) -> AsyncGenerator[bytes]:
-        if hello.resumes:
-            await stream.send(SnapshotHeld(held))
+        await stream.send(SnapshotHeld(held))
         position = 0
         while (body := await stream.receive_body())[:1] != END:
             if body[:1] == FROM:
@@ -356,7 +344,7 @@ class RaftLink:
         if before not in (None, heard) and server in self._peers:
             self._peers[server].scope.cancel()  # it moved: our stream goes to its old address
         if hello.snapshot:
-            await receive_snapshot(stream, hello, server, replica)
+            await receive_snapshot(stream, server, replica)
             return
         stream.idle_timeout = float("inf")  # the kernel finds out when it is gone
         self.meet([server])

@@ -30,10 +30,8 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.manager.addresses import AddressCounts, packed, parse_address, parse_subnet
 from swarmlet.manager.errors import Exhausted
 from swarmlet.manager.lookup import is_away
-from swarmlet.manager.ports import PORT_CHOICE as PORT_CHOICE  # here in the first release
 from swarmlet.manager.ports import Ports
 from swarmlet.manager.subnets import choose_subnet, choose_vni
-from swarmlet.manager.subnets import refuse_on_ingress as refuse_on_ingress  # likewise
 from swarmlet.model import (
     Cluster,
     Endpoint,

@@ -34,7 +34,6 @@ from swarmlet.manager.assignmentdiffs import (
     News,
     Packer,
 )
-from swarmlet.manager.assignmentdiffs import difference as difference  # here in the first release
 from swarmlet.manager.assignmentitems import (
     NOBODY,
     Endpoints,

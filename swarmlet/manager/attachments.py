@@ -14,7 +14,6 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.encryption import WHAT_TO_DO, can_join
 from swarmlet.manager.errors import Denied
-from swarmlet.manager.levels import CHOSEN_IPV6, asked_by_network, require_of_nodes, unknown_of
 from swarmlet.manager.lookup import find_row, is_away
 from swarmlet.model import ContainerEndpoint, Network, NetworkId, Node, NodeId, Table
 from swarmlet.util.numerals import SHORT_ID
@@ -38,8 +37,6 @@ def put(
     node: Node = find_row(state, Table.NODE, asked.node)  # it may have been removed a moment ago
     if not can_join(node, network):
         raise Denied(f"network {network.spec.name} is encrypted, and this node: {WHAT_TO_DO}")
-    if unknown := unknown_of(asked_by_network(network), node):
-        raise Denied(f"network {network.spec.name}: this node has an {unknown}; upgrade it first")
     known: ContainerEndpoint | None = state.find(Table.CONTAINER_ENDPOINT, asked.id)
     if known is not None and known.node != asked.node and not is_away(state, known.node):
         raise Denied(
@@ -51,8 +48,6 @@ def put(
             known, node=asked.node, names=asked.names, updated_at=asked.updated_at
         )
     else:
-        if asked.address_ipv6 and not network.pools_ipv6:  # else no older node is on it
-            require_of_nodes(state, CHOSEN_IPV6, "addresses of --ip6")
         if asked.endpoint.mac and asked.endpoint.mac in _macs_beside(state, asked):
             reason = f"{asked.endpoint.mac} is taken on network {network.spec.name}"
             raise SpecError("MacAddress", reason)

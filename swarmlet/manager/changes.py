@@ -16,7 +16,6 @@ from typing import TypeAlias
 from swarmlet.cluster.state import CHANGE_BYTES_MAX, STEP_BYTES_MAX, Change, ClusterState, Draft
 from swarmlet.docker.logins import carry_login
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager import levels
 from swarmlet.manager.addresses import AddressCounts
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.decisions import (
@@ -358,7 +357,7 @@ def _version_of(
     """
     earlier = [row for row in state.revisions.values() if row.service == service.id]
     earlier.sort(key=lambda row: row.spec_version, reverse=True)
-    if not spec.is_job and levels.has(state, levels.VERSIONS_AGAIN):
+    if not spec.is_job:
         for row in earlier:
             is_same = row.ports == ports and not _replaces(spec.task, row.task)
             if is_same and row.spec_version != service.spec_version:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Set
 from operator import attrgetter
 
 from swarmlet.manager.addresses import PARSED_MAX, parse_address, parse_subnet
+from swarmlet.manager.levels import is_outdated
 from swarmlet.model import MACHINES, Availability, Node, NodeId, NodeState, Placement, TaskTemplate
 from swarmlet.model.validation import CONSTRAINT, EITHER
 from swarmlet.util.records import dataclass
@@ -183,10 +184,22 @@ def may_keep(template: TaskTemplate, node: Node) -> bool:
     return not is_drained and not first_unmet(template.placement, node)
 
 
+def is_paused(node: Node) -> bool:
+    """Whether *node* keeps its tasks but gets no new ones, by a user's choice or for its age."""
+    availability = node.spec.availability
+    return availability is Availability.PAUSE or (
+        availability is Availability.ACTIVE and is_outdated(node)
+    )
+
+
+def takes_new_tasks(node: Node) -> bool:
+    return node.spec.availability is Availability.ACTIVE and not is_outdated(node)
+
+
 def may_start(template: TaskTemplate, node: Node) -> bool:
     """Whether *node* may be given a new task, its free resources aside."""
     return (
         node.state is NodeState.READY
-        and node.spec.availability is Availability.ACTIVE
+        and takes_new_tasks(node)
         and not first_unmet(template.placement, node)
     )

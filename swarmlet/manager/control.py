@@ -58,8 +58,8 @@ from swarmlet.manager.encryption import (
 from swarmlet.manager.errors import BadRequest, Conflicting, NoPreviousSpec, NoSuchImage, TooLarge
 from swarmlet.manager.gossipkeys import revoked, rotated
 from swarmlet.manager.hostconflicts import port_faults, usable_host
-from swarmlet.manager.imagepins import PinImage as PinImage  # here in the first release
 from swarmlet.manager.imagepins import (
+    PinImage,
     hold_update,
     images_in,
     login_of,
@@ -169,7 +169,7 @@ class Control:
         def write(state: ClusterState, draft: Draft) -> Service:
             levels.check_service(state, spec)
             refuse_taken_name(state, Table.SERVICE, spec.name)
-            wanted = networks.with_ids(state, levels.as_kept(state, spec))
+            wanted = networks.with_ids(state, spec)
             payloads.check_references(state, wanted)
             allocator = self._allocator(state)
             networks.see_to_ingress(state, draft, wanted, allocator, self._leadership)
@@ -234,7 +234,7 @@ class Control:
                 check_same_kind(current, spec)
                 if autoscaled:
                     return put_size(draft, current, spec, now)
-                wanted = networks.with_ids(state, levels.as_kept(state, spec))
+                wanted = networks.with_ids(state, spec)
                 phase, message = UpdatePhase.UPDATING, "update in progress"
             levels.check_service(state, wanted)
             payloads.check_references(state, wanted, current)

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 
-from swarmlet.cluster.state import SCHEMA
+from swarmlet.manager.levels import is_outdated
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, Task, TaskId
 
@@ -54,7 +54,7 @@ class Draining:
         before, self._unheard = self._unheard, {}
         for id_, node in view.state.nodes.items():
             own = sessions.get(id_)
-            will_report = own is None or (not own.applied and node.facts.schema >= SCHEMA)
+            will_report = own is None or (not own.applied and not is_outdated(node))
             if will_report and view.is_up(id_):
                 self._unheard[id_] = before.get(id_) or Position(applied=1)
         return list({**sessions, **self._unheard}.values())

@@ -61,10 +61,10 @@ class Needs:
     """
 
     placement: Placement  # without the most tasks on a node, which depends on what that has
-    release: levels.Asked
+    has_secret_variables: bool  # which only nodes of levels.SAFE_DEFAULTS fill in
     devices: tuple[str, ...]  # all that its containers name
     protocols: tuple[str, ...]  # of its ports
-    networks: tuple[tuple[bool, levels.Asked], ...]  # whether encrypted, and what else they ask
+    is_encrypted: bool  # one of its networks is
     free_ports: frozenset[HostPort]  # that no other program may have
     #: That its images are made for; none if that is not known, or shall not count.
     architectures: frozenset[str] = frozenset()
@@ -177,13 +177,12 @@ def read_version(state: ClusterState, task: Task) -> Version | None:
     networks = [state.networks.get(NetworkId(one.target)) for one in template.overlays]
     if any(port.mode is PublishMode.INGRESS for port in ports):
         networks.append(state.ingress)
-    kinds = ((one.encrypted, levels.asked_by_network(one)) for one in networks if one)
     needs = Needs(
         placement=replace(template.placement, max_replicas_per_node=0),
-        release=levels.asked_by_template(template),
+        has_secret_variables=levels.has_secret_variables(template),
         devices=requests,
         protocols=tuple(dict.fromkeys(port.protocol.value for port in ports)),
-        networks=tuple(dict.fromkeys(kinds)),
+        is_encrypted=any(one.encrypted for one in networks if one),
         # On the host's own network a task of the service may be that program.
         free_ports=frozenset() if template.network_mode else host_ports(ports),
     )
@@ -225,6 +224,8 @@ def why_away(view: View, node: Node) -> str | None:
         return "shutting down"
     if node.spec.availability is not Availability.ACTIVE:
         return f"availability {node.spec.availability}"
+    if levels.is_outdated(node):
+        return "release too old"
     return None
 
 
@@ -239,18 +240,15 @@ def why_unfit(view: View, node: Node, needs: Needs) -> str | None:
         (node.facts.architecture, *emulated_by(view, node.id))
     ):
         return f"image not for {node.facts.architecture}"
-    if unknown := levels.unknown_of(needs.release, node):
-        return unknown
+    if needs.has_secret_variables and node.facts.schema < levels.SAFE_DEFAULTS:
+        return "older release, which does not fill secrets into variables"
     for request in needs.devices:
         if not has(devices_of(view, node.id), request):
             return f"no device {request}"
     if needs.protocols and (protocol := lacks_protocol(view, node.id, needs.protocols)):
         return f"no {protocol.upper()} in the kernel"
-    for is_encrypted, asked in needs.networks:
-        if is_encrypted and not can_encrypt(node):
-            return "no WireGuard for an encrypted network"
-        if unknown := levels.unknown_of(asked, node):
-            return unknown
+    if needs.is_encrypted and not can_encrypt(node):
+        return "no WireGuard for an encrypted network"
     if needs.free_ports:
         for port, protocol in sorted(needs.free_ports & ports_in_use(view, node.id)):
             return f"port {port}/{protocol} in use by another program"

@@ -27,7 +27,7 @@ from swarmlet.util.codec import pack
 
 #: The lot is drawn among so many. A ring's gaps differ: the very next would get uneven shares.
 NEAR = 8
-#: Digests in one item: 730 KB of a frame's 1 MiB. Older nodes read the first item alone.
+#: Digests in one item: 730 KB of a frame's 1 MiB.
 DIGESTS_AN_ITEM = 10_000
 #: A spec may name anything; no node has an image with a longer digest.
 DIGEST_BYTES_MAX = len("sha256:") + 64

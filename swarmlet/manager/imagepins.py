@@ -38,16 +38,15 @@ class PinImage(Protocol):
 
     async def __call__(
         self, image: str, registry_auth: str, *, ask_registry: bool = True
-    ) -> Pinned | str: ...
+    ) -> Pinned: ...
 
 
 async def pin(
     pin_image: PinImage, image: str, spec: ServiceSpec, login: str, *, ask_registry: bool
 ) -> Pinned:
     """Return one *image* of the service with *spec* and *login*. Raises ControlError."""
-    more = {} if ask_registry else {"ask_registry": False}  # 0.1.0's functions lack it
-    found = await pin_image(image, login_for(image, login, spec.task.container.image), **more)
-    return Pinned(found) if isinstance(found, str) else found
+    login = login_for(image, login, spec.task.container.image)
+    return await pin_image(image, login, ask_registry=ask_registry)
 
 
 def images_in(spec: ServiceSpec) -> list[str]:

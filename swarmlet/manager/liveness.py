@@ -122,14 +122,8 @@ class Confirmed:
     """
 
     node: NodeId
-    reached: Reach | bool  # the first release told only whether it is alive
+    found: Reach
     unplugged: bool = False
-
-    @property
-    def found(self) -> Reach:
-        if isinstance(self.reached, Reach):
-            return self.reached
-        return Reach.ALIVE if self.reached else Reach.SILENT
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,7 +43,6 @@ NOTICED_WITHIN = 120.0
 #: got it: in a large fleet a few go down during any update.
 HOSTS_MIN = 2
 PART_BY_CHANCE = 0.1
-#: Leaders before cluster state 24 know a halted update by these words alone: never change them.
 SEVERAL_HOSTS = "hosts went down soon after they got the new version"
 SEVERAL_TIMES = "times just after the new version started there"
 PAUSED = {UpdatePhase.PAUSED, UpdatePhase.ROLLBACK_PAUSED}
@@ -105,11 +104,7 @@ def _may_be_cause(view: View, task: Task, good_if_before: float, order: UpdateOr
 
 
 def is_halted(status: UpdateStatus | None) -> bool:
-    if status is None or status.phase not in PAUSED:
-        return False
-    if status.halted is None:
-        return SEVERAL_HOSTS in status.message or SEVERAL_TIMES in status.message
-    return status.halted
+    return status is not None and status.phase in PAUSED and bool(status.halted)
 
 
 def spare_hosts(view: View, service: Service, tasks: ServiceTasks, decisions: Decisions) -> None:

@@ -13,7 +13,6 @@ from itertools import chain, count
 from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import attachments as containerendpoints
-from swarmlet.manager import levels
 from swarmlet.manager.allocator import INGRESS_NAME, Allocator
 from swarmlet.manager.changes import new_id
 from swarmlet.manager.encryption import is_by_default, refuse_plain_nodes, refuse_without_wireguard
@@ -45,7 +44,7 @@ from swarmlet.model import (
 from swarmlet.model.networkoptions import flag_of, needs_ipv6
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import longest_beside
-from swarmlet.model.validation import VXLAN_OPTION, check_network_spec, has_small_mtu
+from swarmlet.model.validation import VXLAN_OPTION, check_network_spec
 
 
 def create(
@@ -65,24 +64,11 @@ def create(
             f"ingress network ({name}) is already present; a swarm has one, so first "
             f"`network rm {name}`"
         )
-    if spec.ipv6 or spec.ip_range or spec.reserved:
-        levels.require(state, levels.POOLS, "IPv6, IP ranges and reserved addresses of overlays")
-    if spec.more:
-        levels.require(state, levels.SUBNETS, "several subnets of one network")
-    if spec.gateway_ipv6:
-        levels.require(state, levels.LANS, "gateways of IPv6")
     if spec.is_lan:
         check_lan(spec)
         check_wire(spec, state.networks.values())
-        levels.require(state, levels.LANS, "networks of the swarm by macvlan and ipvlan")
-    if flag_of(spec.driver, spec.options):
-        levels.require_of_nodes(state, levels.IPVLAN_FLAGS, "ipvlan_flag private and vepa")
-    if has_small_mtu(spec):
-        levels.require(state, levels.SMALL_MTU, "MTUs under 576")
     if spec.encrypted:
         refuse_plain_nodes(state, leadership.view.connections)
-    if not levels.has(state, levels.AS_WRITTEN):
-        spec = dataclasses.replace(spec, ipam_options={})
     return _new(state, draft, spec, allocator, leadership)
 
 
@@ -111,8 +97,6 @@ def _new(
     if spec.has_ipv4 and spec.ipv6:
         network = _with_ipv6(network, spec.subnet_ipv6 or unique_ipv6(leadership.rng))
     refuse_shared_ipv6(state, network)
-    if levels.has_free_pools(network):
-        levels.require(state, levels.FREE_POOLS, "such subnets and IP ranges")
     draft.put(network)
     allocator.network(network)
     return network
@@ -123,7 +107,7 @@ def _with_gateways(subnets: tuple[Subnet, ...], spec: NetworkSpec) -> tuple[Subn
 
 
 def _with_ipv6(network: Network, first: str) -> Network:
-    """Give it IPv6 beside IPv4, paired where that will do: older nodes can be on it then."""
+    """Give it IPv6 beside IPv4, with paired addresses where the subnet is large enough."""
     spec, subnet = network.spec, ipaddress.ip_network(first)
     pools = _with_gateways(dataclasses.replace(spec, subnet_ipv6=str(subnet)).subnets_ipv6, spec)
     if spec.is_lan:

@@ -246,13 +246,6 @@ class Observations:
             if any(reference in image.references for image in images)
         ]
 
-    def digests_named(self, reference: str) -> dict[str, list[NodeId]]:
-        """The digests that *reference* means on the nodes that have it."""
-        found: dict[str, list[NodeId]] = {}
-        for node, image in self.images_named(reference):
-            found.setdefault(image.digest, []).append(node)
-        return found
-
     def images_named(self, reference: str) -> list[tuple[NodeId, HeldImage]]:
         """The nodes that have an image of this name, each with what it means there."""
         return [

@@ -7,7 +7,6 @@ from operator import attrgetter
 
 from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager import levels
 from swarmlet.manager.errors import Exhausted
 from swarmlet.manager.hostconflicts import swarm_ports
 from swarmlet.model import (
@@ -67,7 +66,7 @@ class Ports:
                 taken[(published, port.protocol)] = spec.name
             else:
                 # On the host's own network a program is where it listens.
-                if spec.task.network_mode or not levels.has(self._state, levels.HOST_PORTS):
+                if spec.task.network_mode:
                     published = published or port.target
                 owner = taken.get((published, port.protocol))
                 if owner not in (None, spec.name):

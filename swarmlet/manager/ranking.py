@@ -17,11 +17,11 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from heapq import heappop, heappush, heapreplace
 from typing import TypeAlias
 
-from swarmlet.manager.constraints import NodeIndex, attribute
+from swarmlet.manager.constraints import NodeIndex, attribute, is_paused
 from swarmlet.manager.filters import Load, Needs, Version, why_away, why_full, why_unfit
 from swarmlet.manager.hostconflicts import is_ailing
 from swarmlet.manager.view import View
-from swarmlet.model import Availability, NodeId, NodeState
+from swarmlet.model import NodeId, NodeState
 from swarmlet.util.texts import shortened
 
 #: Failures of one version of a service that make a node the last choice for it (swarmkit's
@@ -279,7 +279,7 @@ class _NodeChoice:
 
 def _is_paused(load: Load) -> bool:
     """Such a node takes no task, but those that it has count for its group."""
-    return load.node.state is NodeState.READY and load.node.spec.availability is Availability.PAUSE
+    return load.node.state is NodeState.READY and is_paused(load.node)
 
 
 def _arrange(loads: Collection[Load], preferences: Sequence[str]) -> _Groups | _Order:

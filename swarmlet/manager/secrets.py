@@ -11,7 +11,6 @@ from collections.abc import Iterator, Mapping
 
 from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager import levels
 from swarmlet.manager.errors import Conflicting, NotFound
 from swarmlet.manager.lookup import check_version, find_row
 from swarmlet.manager.updater import SETTLED, is_current
@@ -102,11 +101,11 @@ def remove[P: (Secret, Config)](
     """Raises Conflicting while a service names it.
 
     It is hidden, and its name is free, while an update may still be rolled back to it or a task
-    goes on with it; see unneeded(). With an older manager, or *if_unused*, that is refused, too.
+    goes on with it; see unneeded(). With *if_unused* that is refused, too.
     """
     current = _find(state, cls, id_)
     kind = cls.table.value
-    may_hide = not if_unused and levels.has(state, levels.REMOVED_PAYLOADS)
+    may_hide = not if_unused
     users = sorted(
         service.spec.name
         for service in state.services.values()

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Set
 from functools import cache, partial, reduce
 from operator import attrgetter, or_
 
-from swarmlet.manager.constraints import may_keep
+from swarmlet.manager.constraints import is_paused, may_keep, takes_new_tasks
 from swarmlet.manager.decisions import (
     Adopt,
     Decisions,
@@ -40,7 +40,6 @@ from swarmlet.manager.taskindex import ServiceTasks
 from swarmlet.manager.updateorder import config_of, order_of
 from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
 from swarmlet.model import (
-    Availability,
     Connection,
     Desired,
     End,
@@ -199,7 +198,7 @@ def missed_update(service: Service, task: Task, node: Node) -> bool:
         task.spec_version != service.spec_version
         and settled
         and node.state is NodeState.READY
-        and node.spec.availability is Availability.ACTIVE
+        and takes_new_tasks(node)
         and max(node.state_since, node.updated_at) >= since
     )
 
@@ -438,14 +437,14 @@ def _waits_for_data(view: View, service: Service, tasks: Iterable[Task]) -> bool
         binding = view.state.bindings.get(binding_id(service.spec.name, task.slot))
         id_ = task.node or (binding.node if binding is not None else NodeId(""))
         node = view.state.nodes.get(id_)
-        is_active = node is not None and node.spec.availability is Availability.ACTIVE
+        is_active = node is not None and takes_new_tasks(node)
         if id_ and not (is_active and view.is_up(id_)):
             return True
     return False
 
 
 def _takes_tasks(view: View, id_: NodeId) -> bool:
-    return view.is_up(id_) and view.state.nodes[id_].spec.availability is not Availability.PAUSE
+    return view.is_up(id_) and not is_paused(view.state.nodes[id_])
 
 
 def _good_at(view: View, new: list[Task], monitor: float) -> float | None:

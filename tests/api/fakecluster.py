@@ -17,6 +17,7 @@ from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.bindings import abandon
 from swarmlet.manager.control import settle_gossip
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
+from swarmlet.manager.levels import OLDEST
 from swarmlet.manager.networks import unlist_ingress
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -108,6 +109,7 @@ class FakeCluster:
         for number, (id_, name) in enumerate(NAMES.items(), 1):
             role = Role.WORKER if id_ == H3 else Role.MANAGER
             facts = NodeFacts(
+                schema=OLDEST,
                 hostname=name,
                 architecture="amd64",
                 nano_cpus=4_000_000_000,

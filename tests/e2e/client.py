@@ -5,10 +5,10 @@ from __future__ import annotations
 import socket
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import cycle, repeat
+from itertools import cycle
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -47,7 +47,6 @@ class Client:
     hosts: Sequence[Host | Place]
     port: int
     every: float = 0.05  # seconds between two requests
-    own_ports: Iterator[int] = field(default_factory=lambda: repeat(0))  # 0: the kernel's choice
     answered: int = 0
     failures: list[Failure] = field(default_factory=list)
 
@@ -63,8 +62,7 @@ class Client:
         reason = f"no answer within {ANSWER_WITHIN:g} s"
         with trio.move_on_after(ANSWER_WITHIN):
             try:
-                own = next(self.own_ports)
-                async with await self.door.connect(host.address, self.port, own_port=own) as stream:
+                async with await self.door.connect(host.address, self.port) as stream:
                     await stream.send_all(REQUEST)
                     answer = b"".join([part async for part in stream])
                 if _is_good(answer):

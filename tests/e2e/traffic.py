@@ -5,10 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
-from itertools import cycle
 
 import trio
 
@@ -57,36 +55,23 @@ SERVERS = {
 ASKERS = {"asker": (ASK, *PATIENT, "--mode", "global"), "writer": (WRITE, *PATIENT)}
 
 
-@dataclass
-class Excuses:
-    """Until when a host may lose what goes through its ports, and what its containers ask for."""
-
-    ports: dict[str, float] = field(default_factory=dict)
-    names: dict[str, float] = field(default_factory=dict)
-
-
 @asynccontextmanager
-async def traffic(s: Swarm) -> AsyncIterator[Excuses]:
+async def traffic(s: Swarm) -> AsyncIterator[None]:
     """200 requests a second to published ports, others by name on every host, and a writer.
 
-    Afterwards no task has moved, and nothing was lost that is not excused.
+    Afterwards no task has moved, and no request was lost.
     """
-    s.image_options = ()  # the first release refuses them
     await s.first.run("swarmlet", "network", "create", "--driver", "overlay", "shop")
     for services in (SERVERS, ASKERS):
         async with trio.open_nursery() as nursery:
             for name, (command, *options) in services.items():
                 nursery.start_soon(partial(s.create, name, *options, command=("sh", "-c", command)))
     before = await _tasks(s)
-    excuses = Excuses()
-    # The first release mixes up two connections that come from one port by two hosts, and the
-    # kernel may well choose one port for both. These are below those that it chooses.
-    own = cycle(range(1024, 32768))
-    clients = [Client(s.lab.door(), s.hosts, port, 0.01, own) for port in (ANYWHERE, ONE_PLACE)]
+    clients = [Client(s.lab.door(), s.hosts, port, 0.01) for port in (ANYWHERE, ONE_PLACE)]
     async with trio.open_nursery() as nursery:
         for client in clients:
             nursery.start_soon(client.run)
-        yield excuses
+        yield
         # On a busy machine each request takes its time.
         await eventually(lambda: min(client.answered for client in clients) > 500)
         await eventually(lambda: _written(s), until=lambda written: len(written) > 100)
@@ -99,17 +84,15 @@ async def traffic(s: Swarm) -> AsyncIterator[Excuses]:
         f"{datetime.fromtimestamp(epoch + failure.began, UTC)} port {client.port} {failure}"
         for client in clients
         for failure in client.failures
-        if epoch + failure.began > excuses.ports.get(failure.name, 0)
     ]
     kept = []
     for name in ASKERS:
         logs = await s.first.run("swarmlet", "service", "logs", "--timestamps", name)
         for line in logs.stdout.splitlines():
             words = line.split()  # 2026-12-22T14:39:45.186553309Z writer.1.94y8p@h1 | 17 kept
-            asked = datetime.fromisoformat(words[0]).timestamp()
             if words[-1] == "kept":
                 kept.append(words[-2])
-            elif asked > excuses.names.get(words[1].partition("@")[2], 0):
+            else:
                 lost.append(line)
     assert not lost, "\n".join(lost)
     written = await _written(s)

@@ -31,13 +31,11 @@ class Door:
         while (wanted := self._wanted.get()) is not None:
             wanted.set_result(socket.socket())
 
-    async def connect(self, host: str, port: int, *, own_port: int = 0) -> trio.SocketStream:
+    async def connect(self, host: str, port: int) -> trio.SocketStream:
         wanted: Future[socket.socket] = Future()
         self._wanted.put(wanted)
         made = trio.socket.from_stdlib_socket(wanted.result())  # a thread that only makes sockets
         try:
-            if own_port:
-                await made.bind(("0.0.0.0", own_port))
             await made.connect((host, port))
         except BaseException:
             made.close()

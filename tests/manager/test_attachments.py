@@ -11,7 +11,7 @@ from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import attachments, networks
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.errors import Conflicting, ControlError, Denied
+from swarmlet.manager.errors import Conflicting, Denied
 from swarmlet.model import (
     ContainerEndpoint,
     Endpoint,
@@ -130,14 +130,6 @@ def test_a_chosen_address_of_ipv6_is_nobody_elses() -> None:
         with pytest.raises(SpecError, match="is not in fd00::/64"):
             join(world, shop, "0" * 64, "n3", ipv6=outside)
     assert join(world, shop, DB, "n1").address_ipv6 == "fd00::10"
-
-
-def test_an_address_of_ipv6_is_chosen_once_all_nodes_would_find_it() -> None:
-    world, shop = with_both_families()
-    node = world.state.nodes[NodeId("n3")]
-    world.write(dataclasses.replace(node, facts=dataclasses.replace(node.facts, schema=18)))
-    with pytest.raises(ControlError, match="once every node knows them"):
-        join(world, shop, DB, "n1", ipv6="fd00::10")
 
 
 def test_a_node_speaks_for_its_own_containers_on_attachable_networks() -> None:

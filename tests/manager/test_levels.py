@@ -3,44 +3,42 @@
 from __future__ import annotations
 
 import dataclasses
-from functools import partial
 
 import pytest
 
+from swarmlet.api.convert.node import write_node
 from swarmlet.cluster.state import SCHEMA, SINCE, ClusterState, Draft
 from swarmlet.cluster.store import COMMAND_FORMAT, Store
-from swarmlet.manager import attachments, levels, networks
+from swarmlet.manager import levels, networks
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.errors import ControlError, Denied
+from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.writer import Writer
 from swarmlet.model import (
     Cluster,
     ClusterId,
     Config,
-    ContainerEndpoint,
     ContainerTemplate,
-    Endpoint,
-    EndpointSpec,
     FileReference,
-    Healthcheck,
+    Global,
     Network,
     NetworkSpec,
     NodeId,
     NodeSpec,
-    Placement,
-    PortConfig,
+    Replicated,
     Role,
     Table,
+    UpdatePhase,
 )
-from swarmlet.model.specs import Subnet
 from swarmlet.util.codec import BadMessage, pack
+from tests.api.fakecluster import H1, H3, FakeCluster
 from tests.manager.leading import lead
-from tests.manager.world import World, on_network, service_spec, with_task
+from tests.manager.test_update_slots import started, update
+from tests.manager.world import World, service_spec, with_task
 
 
 def world_of(*schemas: int, level: int) -> World:
-    """Managers n1, n2, ..., and one worker of the first release."""
+    """Managers n1, n2, ..., and one worker of the previous release."""
     world = World(len(schemas) + 1)
     assert world.state.cluster is not None
     world.write(dataclasses.replace(world.state.cluster, level=level))
@@ -70,69 +68,6 @@ def test_the_level_rises_with_the_last_manager_and_never_falls() -> None:
     assert level_after(SCHEMA + 1, SCHEMA + 1, level=SCHEMA - 1) == SCHEMA
 
 
-def test_networks_with_what_an_older_leader_would_pass_over_wait_for_its_upgrade() -> None:
-    def create(level: int) -> str:
-        world = world_of(SCHEMA, level, level=level)
-        allocator = Allocator(world.state, world.rng)
-        spec = NetworkSpec(name="six", ipv6=True)
-        return networks.create(
-            world.state, Draft(world.state), spec, allocator, lead(world)
-        ).subnet_ipv6
-
-    assert create(SCHEMA).endswith("::/64")
-    with pytest.raises(ControlError, match=r"IPv6, .* upgrade n2 first"):
-        create(levels.POOLS - 1)
-
-
-@pytest.mark.parametrize(
-    "container",
-    [
-        ContainerTemplate(image="a", ready_check=Healthcheck(test=("CMD", "true"))),
-        ContainerTemplate(image="a", healthcheck=Healthcheck(test=("CMD-SHELL", "grpc://:9"))),
-    ],
-)
-def test_a_ready_check_is_for_nodes_that_ask_it(container: ContainerTemplate) -> None:
-    spec = with_task(service_spec(replicas=4), container=container)
-    with pytest.raises(ControlError, match=r"ready checks.* upgrade n1 first"):
-        levels.check_service(world_of(levels.CHECKS - 1, level=levels.CHECKS - 1).state, spec)
-    world = world_of(SCHEMA, level=SCHEMA)
-    web = world.add_service(spec)
-    world.tick(5)
-    assert {task.node for task in world.running(web)} == {"n1"}, "n2 is of the first release"
-
-
-def test_a_port_at_an_ipv6_address_waits_for_the_last_worker_too() -> None:
-    endpoint = EndpointSpec(ports=(PortConfig(target=80, ip="fd00::1"),))
-    spec = dataclasses.replace(service_spec(), endpoint=endpoint)
-    with pytest.raises(ControlError, match=r"IPv6 address .* upgrade n2 first"):
-        levels.check_service(world_of(SCHEMA, level=SCHEMA).state, spec)
-
-
-@pytest.mark.parametrize("kind", ["secrets", "configs"])
-def test_a_target_that_climbs_waits_for_the_last_worker_too(kind: str) -> None:
-    def check(target: str) -> None:
-        files = {kind: (FileReference(id="a", name="a", target=target),)}
-        container = ContainerTemplate(image="a", **files)  # type: ignore[arg-type]
-        levels.check_service(world.state, with_task(service_spec(), container=container))
-
-    world = world_of(SCHEMA, level=SCHEMA)
-    give_worker(world, SCHEMA)
-    check("../a")
-    give_worker(world, levels.CLIMBING_TARGETS - 1)
-    check("..a")
-    with pytest.raises(ControlError, match=r"targets with '\.\.' .* upgrade n2 first"):
-        check("../a")
-
-
-def test_a_target_that_climbs_keeps_tasks_off_an_older_node_that_joins_later() -> None:
-    files = (FileReference(id="a", name="a", target="../a"),)
-    container = ContainerTemplate(image="a", configs=files)
-    world = world_of(SCHEMA, level=SCHEMA)
-    web = world.add_service(with_task(service_spec(replicas=4), container=container))
-    world.tick(5)
-    assert {task.node for task in world.running(web)} == {"n1"}, "n2 is of the first release"
-
-
 def test_a_secret_variable_is_for_nodes_that_fill_it_in() -> None:
     files = (FileReference(id="a", name="a", target="a"),)
     container = ContainerTemplate(image="a", secrets=files, env=('A={{secret "a"}}',))
@@ -153,54 +88,6 @@ def create_network(spec: NetworkSpec, world: World) -> Network:
     made = networks.create(world.state, draft, spec, allocator, lead(world))
     world.commit(draft.change())
     return made
-
-
-def test_a_network_on_the_lan_is_for_nodes_that_would_not_make_an_overlay_of_it() -> None:
-    options = {"parent": "eth0"}
-    spec = NetworkSpec(name="lan", driver="ipvlan", subnet="10.1.0.0/24", options=options)
-    with pytest.raises(ControlError, match=r"macvlan and ipvlan .* upgrade n2 first"):
-        create_network(spec, world_of(SCHEMA, levels.LANS - 1, level=levels.LANS - 1))
-    world = world_of(SCHEMA, level=SCHEMA)
-    web = world.add_service(on_network(service_spec(replicas=4), create_network(spec, world)))
-    world.tick(5)
-    assert {task.node for task in world.running(web)} == {"n1"}, "n2 is of the first release"
-
-
-def test_the_flag_of_an_ipvlan_is_for_nodes_that_follow_it() -> None:
-    options = {"parent": "eth0", "ipvlan_flag": "private"}
-    spec = NetworkSpec(name="lan", driver="ipvlan", subnet="10.1.0.0/24", options=options)
-    world = world_of(SCHEMA, level=SCHEMA)
-    give_worker(world, levels.IPVLAN_FLAGS - 1)
-    with pytest.raises(ControlError, match=r"ipvlan_flag .* upgrade n2 first"):
-        create_network(spec, world)
-    give_worker(world, SCHEMA)
-    lan = create_network(spec, world)
-    give_worker(world, levels.IPVLAN_FLAGS - 1)  # as one that joins later
-    web = world.add_service(on_network(service_spec(replicas=4), lan))
-    world.tick(5)
-    assert {task.node for task in world.running(web)} == {"n1"}
-
-
-def test_a_network_of_several_subnets_is_for_nodes_that_know_all_of_them() -> None:
-    more = (Subnet(subnet="10.2.0.0/24"),)
-    spec = NetworkSpec(name="wide", subnet="10.1.0.0/24", more=more, attachable=True)
-    create = partial(create_network, spec)
-    with pytest.raises(ControlError, match=r"several subnets .* upgrade n2 first"):
-        create(world_of(SCHEMA, levels.SUBNETS - 1, level=levels.SUBNETS - 1))
-    world = world_of(SCHEMA, level=SCHEMA)
-    wide = create(world)
-    assert [one.gateway for one in wide.subnets] == ["10.1.0.1", "10.2.0.1"]
-    web = world.add_service(on_network(service_spec(replicas=4), wide))
-    world.tick(5)
-    assert {task.node for task in world.running(web)} == {"n1"}, "n2 is of the first release"
-    asked = ContainerEndpoint(
-        id="c",
-        container="c",
-        node=NodeId("n2"),
-        endpoint=Endpoint(network=wide.id, address="", mac=""),
-    )
-    with pytest.raises(Denied, match="older release, which knows one subnet a network; upgrade"):
-        attachments.put(world.state, Draft(world.state), asked, Allocator(world.state, world.rng))
 
 
 async def test_a_table_that_an_older_manager_does_not_know_waits_for_its_upgrade(
@@ -241,9 +128,34 @@ def test_a_manager_that_was_downgraded_does_not_misread_the_state() -> None:
     assert store.state == ClusterState()
 
 
-def test_brackets_in_a_constraint_wait_for_the_last_manager() -> None:
-    spec = with_task(service_spec(), placement=Placement(constraints=("node.labels.a==(b)",)))
-    levels.check_service(world_of(SCHEMA, level=SCHEMA).state, spec)
-    older = levels.CONSTRAINT_SIGNS - 1
-    with pytest.raises(ControlError, match="upgrade n2 first"):
-        levels.check_service(world_of(SCHEMA, older, level=older).state, spec)
+@pytest.mark.parametrize("mode", [Global(), Replicated(2)])
+def test_an_outdated_node_keeps_its_tasks_and_gets_no_new_ones(mode: Global | Replicated) -> None:
+    world = World(2)
+    web = started(world, mode=mode)
+    before = world.running(web)
+    give_worker(world, levels.OLDEST - 1)
+    new = started(world, name="new", mode=mode)
+    assert world.running(web) == before
+    assert set(world.nodes_of(new)) == {"n1"}
+
+
+def test_an_update_reaches_an_outdated_node_when_that_has_been_upgraded() -> None:
+    world = World(2)
+    web = started(world, mode=Global())
+    give_worker(world, levels.OLDEST - 1)
+    update(world, web)
+    world.tick(30)
+    assert (world.phase(web), world.nodes_of(web)) == (UpdatePhase.COMPLETED, ["n1", "n2"])
+    assert world.images(web).count("busybox:2") == 1
+    give_worker(world, SCHEMA)
+    world.edit_node("n2", updated_at=world.now)
+    world.tick(30)
+    assert world.images(web) == ["busybox:2"] * 2
+
+
+@pytest.mark.parametrize(("schema", "shown"), [(levels.OLDEST, None), (7, "too old")])
+def test_an_outdated_node_is_named_in_its_status(schema: int, shown: str | None) -> None:
+    view = FakeCluster().view
+    node = view.state.nodes[H3]
+    node = dataclasses.replace(node, facts=dataclasses.replace(node.facts, schema=schema))
+    assert write_node(node, view, H1, {})["Status"].get("Release") == shown

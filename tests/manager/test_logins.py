@@ -12,6 +12,7 @@ from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.images.credentials import decode_credentials_untrusted
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.control import Control
+from swarmlet.manager.imagepins import Pinned
 from swarmlet.model import NodeId
 from swarmlet.swim.settings import read_settings
 from swarmlet.util.codec import unpack_untrusted
@@ -35,9 +36,9 @@ def user_of(header: str) -> str:
 async def test_what_the_leader_shows(second: str, seen: list[str]) -> None:
     shown = []
 
-    async def pin(image: str, registry_auth: str, *, ask_registry: bool = True) -> str:
+    async def pin(image: str, registry_auth: str, *, ask_registry: bool = True) -> Pinned:
         shown.append(user_of(registry_auth))
-        return image
+        return Pinned(image)
 
     control = Control(lead(World(1)), own=NODE, pin_image=pin, check_gossip=read_settings)
     web = await control.create_service(service_spec(image=A), registry_auth=login("a"))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Container
-from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -191,12 +190,3 @@ def test_the_words_of_a_failed_task_halt_nothing() -> None:
     assert status is not None
     assert SEVERAL_HOSTS in status.message
     assert not is_halted(status)
-
-
-def test_what_an_older_leader_has_halted_or_written_again_stays_halted() -> None:
-    world, web = halted(Global())
-    status = world.state.services[web].update
-    assert status is not None
-    assert is_halted(replace(status, message=""))
-    assert is_halted(replace(status, halted=None))
-    assert not is_halted(replace(status, halted=None, message="update paused"))

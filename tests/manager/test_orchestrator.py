@@ -14,6 +14,7 @@ from swarmlet.manager.changes import changes_of
 from swarmlet.manager.constraints import is_met, parse_choice
 from swarmlet.manager.decisions import TASKS_A_STEP, straight
 from swarmlet.manager.imagepins import put_image
+from swarmlet.manager.levels import OLDEST
 from swarmlet.manager.orchestrator import SettledSlots, reconcile_in_steps
 from swarmlet.model import (
     Availability,
@@ -347,8 +348,8 @@ def test_constraints_decide_where_and_moving_a_label_moves_the_task() -> None:
 
 def test_architectures_go_by_both_of_their_names() -> None:
     world = World(2)
-    world.edit_node("n1", facts=NodeFacts(hostname="n1", architecture="amd64"))
-    world.edit_node("n2", facts=NodeFacts(hostname="n2", architecture="arm64"))
+    world.edit_node("n1", facts=NodeFacts(schema=OLDEST, hostname="n1", architecture="amd64"))
+    world.edit_node("n2", facts=NodeFacts(schema=OLDEST, hostname="n2", architecture="arm64"))
     nodes = [world.state.nodes[NodeId(name)] for name in ("n1", "n2")]
 
     def met(text: str) -> list[bool]:

@@ -20,14 +20,13 @@ from swarmlet.engine.errors import Invalid
 from swarmlet.engine.networks.table import pool_in
 from swarmlet.engine.records import Pool
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager import levels
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.errors import ControlError, Denied, Exhausted
+from swarmlet.manager.errors import Exhausted
 from swarmlet.model import Endpoint, Network, OfflinePolicy, Task
 from swarmlet.model.validation import MTU_OPTION
 from swarmlet.util.codec import unpack_untrusted
 from tests.manager.test_attachments import CACHE, DB, join
-from tests.manager.test_levels import create_network, give_worker, world_of
+from tests.manager.test_levels import create_network, world_of
 from tests.manager.world import World, on_network, service_spec
 
 FOUR, SIX = {"Subnet": "10.5.0.0/24"}, {"Subnet": "fd00:1::/64"}
@@ -89,39 +88,13 @@ def test_a_container_chooses_any_free_address(world: World) -> None:
     assert Allocator(world.state, world.rng).endpoint_as_asked(network, held) == held
 
 
-@pytest.mark.parametrize(
-    ("configs", "fields"),
-    [
-        ([RANGE], {}),
-        ([SECOND], {}),
-        ([SIX, SECOND], {}),
-        ([SIX, SECOND], {"EnableIPv4": False}),
-        ([FOUR, {"Subnet": "10.6.0.0/24"}], LAN),
-        ([], SMALL_MTU),
-    ],
-)
-def test_older_releases_are_kept_away(configs, fields) -> None:
-    older = levels.FREE_POOLS - 1
-    with pytest.raises(ControlError, match="upgrade n2 first"):
-        create(world_of(SCHEMA, older, level=older), *configs, **fields)
-    world = world_of(SCHEMA, level=SCHEMA)
-    give_worker(world, older)
-    network = create(world, *configs, **fields)
-    web = world.add_service(on_network(service_spec(replicas=2), network))
-    world.tick(5)
-    assert world.nodes_of(web) == ["n1", "n1"]
-    with pytest.raises(Denied, match="older release"):
-        join(world, network, DB, "n2")
-
-
 def test_what_an_older_release_stored_keeps_its_addresses(world: World) -> None:
     network, task = unpack_untrusted(Network, OLD_NETWORK), unpack_untrusted(Task, OLD_TASK)
     world.write(network, task)
     assert addresses_on(network, task.endpoints[0]) == ["10.5.0.2/24", "fd00:1::2/64"]
     new = Allocator(world.state, world.rng).endpoint(network.id)
     assert addresses_on(network, new) == ["10.5.0.3/24", "fd00:1::3/64"]
-    assert not levels.asked_by_network(network)
-    assert create(world_of(SCHEMA, 23, level=23), FOUR, SIX).is_paired
+    assert create(world_of(SCHEMA, level=SCHEMA), FOUR, SIX).is_paired
 
 
 def test_both_addresses_on_a_lan_move_with_their_task(world: World) -> None:

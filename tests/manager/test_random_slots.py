@@ -15,7 +15,7 @@ import pytest
 from swarmlet.cluster.session import HeldPort, HostView
 from swarmlet.cluster.state import SCHEMA, ClusterState
 from swarmlet.manager import scheduler
-from swarmlet.manager.constraints import attribute
+from swarmlet.manager.constraints import attribute, is_paused
 from swarmlet.manager.decisions import at_once, straight
 from swarmlet.manager.filters import Load, Version, host_ports, why_full, why_unfit
 from swarmlet.manager.hostconflicts import devices_of
@@ -91,7 +91,7 @@ class PlainCandidates:
         self._why = {load.node.id: why_unfit(view, load.node, version.needs) for load in loads}
         self._able = [load for load in loads if not self._why[load.node.id]]
         up = (load for load in loads if view.is_up(load.node.id))
-        self._paused = [load for load in up if load.node.spec.availability is Availability.PAUSE]
+        self._paused = [load for load in up if is_paused(load.node)]
         self.has_able_nodes = bool(self._able)
         #: A spread counts what was there at first, and what was chosen here.
         self._own = Counter({load.node.id: load.peers(version) for load in loads})
@@ -184,7 +184,7 @@ class Maker:
             architecture=mostly("amd64", "arm64"),
             nano_cpus=mostly(16, 0, 4, 40),
             memory_bytes=mostly(16, 0, 4, 40),
-            schema=mostly(SCHEMA, 1, 10),
+            schema=mostly(SCHEMA, SCHEMA - 1, 10),
             tunnel_keys=mostly(("key",), ()),
         )
         spec = NodeSpec(role=Role.WORKER, labels=labels, availability=availability)

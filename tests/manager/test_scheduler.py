@@ -8,7 +8,6 @@ from ipaddress import ip_network
 import pytest
 
 from swarmlet.cluster.session import HostView
-from swarmlet.cluster.state import SCHEMA
 from swarmlet.manager.hostconflicts import usable_host
 from swarmlet.model import (
     HOST_NETWORK,
@@ -26,7 +25,6 @@ from swarmlet.model import (
     PublishMode,
     Resources,
     ServiceId,
-    Sidecar,
     TaskState,
     UpdateConfig,
     UpdateOrder,
@@ -145,16 +143,6 @@ def test_what_failed_in_one_version_does_not_keep_the_next_one_away() -> None:
     world.update(web, service_spec(replicas=2))
     world.tick(60)
     assert world.nodes_of(web) == ["n1", "n2"]
-
-
-def test_a_node_of_an_older_release_gets_no_task_of_several_containers() -> None:
-    world = World(2)
-    node = next(iter(world.state.nodes.values()))
-    world.write(dataclasses.replace(node, facts=dataclasses.replace(node.facts, schema=SCHEMA)))
-    side = Sidecar(name="side", container=ContainerTemplate(image="side"))
-    one = world.add_service(with_task(service_spec(), companions=(side,)))
-    world.tick(3)
-    assert {task.node for task in world.tasks(one)} == {node.id}
 
 
 def test_tasks_go_where_the_kernel_speaks_the_protocol_of_their_ports() -> None:

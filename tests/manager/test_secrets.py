@@ -11,7 +11,6 @@ from swarmlet.cluster.session import FILE_KINDS, RECORDS_BYTES_MAX, RECORDS_MAX,
 from swarmlet.cluster.state import Draft
 from swarmlet.daemon.clusterevents import between
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager import levels
 from swarmlet.manager import secrets as payloads
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
 from swarmlet.model import (
@@ -82,16 +81,8 @@ def test_configs_stay_on_a_node_for_a_jobs_next_run_and_secrets_do_not() -> None
     assert files() == [0, 0]
 
 
-def older_world(nodes: int) -> World:
-    """With a manager that cannot hide what is removed."""
-    world = World(nodes)
-    assert world.state.cluster is not None
-    world.write(dataclasses.replace(world.state.cluster, level=levels.REMOVED_PAYLOADS - 1))
-    return world
-
-
 def test_what_a_service_uses_stays_until_its_update_has_ended() -> None:
-    world = older_world(1)
+    world = World(1)
     old, new = add(world, "old"), add(world, "new")
     web = world.add_service(using(old))
 
@@ -115,8 +106,8 @@ def test_what_a_service_uses_stays_until_its_update_has_ended() -> None:
                 remove(world, old)
 
 
-def remove(world: World, secret: Secret) -> None:
-    payloads.remove(world.state, Draft(world.state), Secret, id_=secret.id)
+def remove(world: World, secret: Secret, *, if_unused: bool = True) -> None:
+    payloads.remove(world.state, Draft(world.state), Secret, id_=secret.id, if_unused=if_unused)
 
 
 def remove_for_good(world: World, secret: Secret) -> None:
@@ -133,7 +124,7 @@ def test_what_is_removed_under_an_old_task_is_hidden_and_goes_with_that() -> Non
     with pytest.raises(
         Conflicting, match=r"in use by service web.*--secret-rm old` .*following service: web"
     ):
-        remove(world, old)
+        remove(world, old, if_unused=False)
     world.drain("n2", Availability.PAUSE)
     world.update(web, dataclasses.replace(using(), mode=Global()))
     before = world.state
@@ -190,7 +181,7 @@ def test_long_labels_are_not_kept_with_what_is_hidden() -> None:
 
 
 def test_what_a_task_of_an_older_version_uses_stays() -> None:
-    world = older_world(2)
+    world = World(2)
     old = add(world, "old")
     web = world.add_service(dataclasses.replace(using(old), mode=Global()))
     world.tick(6)
@@ -206,7 +197,7 @@ def test_what_a_task_of_an_older_version_uses_stays() -> None:
 
 
 def test_what_tasks_use_stays_over_two_failed_updates_but_not_after_their_service() -> None:
-    world = older_world(2)
+    world = World(2)
     old = add(world, "old")
     web = world.add_service(dataclasses.replace(using(old), mode=service_spec().mode))
     world.tick(6)

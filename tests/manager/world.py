@@ -15,6 +15,7 @@ from swarmlet.manager import bindings, orchestrator, reaper, scheduler
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.changes import changes_of, delete_service, new_id, put_spec
 from swarmlet.manager.decisions import Decision, Decisions, at_once, straight
+from swarmlet.manager.levels import OLDEST
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.subnets import choose_vni
 from swarmlet.manager.taskindex import TaskIndex
@@ -98,7 +99,9 @@ class World:
         self.write(cluster, *rows)
 
     def _node(self, name: str) -> Node:
-        facts = NodeFacts(hostname=name, architecture="amd64", nano_cpus=10**9, memory_bytes=GIB)
+        facts = NodeFacts(
+            schema=OLDEST, hostname=name, architecture="amd64", nano_cpus=10**9, memory_bytes=GIB
+        )
         spec = NodeSpec(role=Role.WORKER)
         return Node(id=NodeId(name), spec=spec, facts=facts, settled_after=0)
 

@@ -23,7 +23,7 @@ from swarmlet.identity import CertificateAuthority
 from swarmlet.manager import orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.control import Control
-from swarmlet.manager.errorboundary import Attempts
+from swarmlet.manager.errorboundary import ErrorBoundary
 from swarmlet.manager.imagepins import Pinned
 from swarmlet.model import Cluster, ClusterId, NodeId, Observation, Role, TaskState
 from swarmlet.swim.settings import read_settings
@@ -114,7 +114,7 @@ class Leader:
         ):
             await leadership._look(role)
         view = leadership.view
-        attempts = Attempts(leadership.boundary)
+        attempts = ErrorBoundary(leadership.boundary)
         assignments = Assignments(view, {}, attempts)
         told = [assignments.of(node) for node in view.state.nodes]
         assert not (strict and (view.failures or attempts.failed)), (view.failures, attempts.failed)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -11,9 +10,7 @@ import pytest
 
 from swarmlet.api.convert.network import write_unused
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
-from swarmlet.cluster.state import Draft
 from swarmlet.engine.records import Pool
-from swarmlet.manager import levels
 from tests.specs.leader import Leader, leader
 
 BARE: dict[str, Any] = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "a"}}}
@@ -216,22 +213,6 @@ async def test_the_wording_outlasts_scaling_and_comes_back_with_a_rollback(node:
     await update(node, BARE | {"Labels": {"a": "b"}})  # while that update is under way
     back = await update(node, BARE, "rollback=previous")
     assert back["Spec"]["TaskTemplate"] == first["TaskTemplate"]
-
-
-@pytest.mark.parametrize("is_kept", [True, False])
-async def test_with_an_older_manager_it_is_left_out(node: Leader, is_kept: bool) -> None:
-    state = node.leadership.store.state
-    assert state.cluster is not None
-    draft = Draft(state)
-    draft.put(dataclasses.replace(state.cluster, level=levels.AS_WRITTEN - (not is_kept)))
-    await node.leadership.commit(draft)
-    await create(node, "service", BARE)
-    assert ("UpdateConfig" not in (await shown(node))["Spec"]) is is_kept
-    assert ("UpdateConfig" not in (await update(node, BARE))["Spec"]) is is_kept
-    ipam = {"Options": {"a": "b"}}
-    await create(node, "network", {"Name": "shop", "Driver": "overlay", "IPAM": ipam})
-    _, network = await node.ask("GET", "/networks/shop")
-    assert network["IPAM"]["Options"] == (ipam["Options"] if is_kept else None)
 
 
 async def test_a_config_is_replaced_while_the_update_is_under_way(node: Leader) -> None:

@@ -18,6 +18,7 @@ from swarmlet.engine.host import advice_for
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.manager.hostconflicts import disk_fault, is_ahead, lacks_address, shuts_down
+from swarmlet.manager.levels import is_outdated
 from swarmlet.manager.rootrotation import roots_of_node
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -116,6 +117,9 @@ def write_node(
     if is_ahead(view, node.id):
         document["Status"]["Tasks"] = "unknown"
         reasons.append(ADVICE_FOR_AHEAD)
+    if is_outdated(node):
+        document["Status"]["Release"] = "too old"
+        reasons.append("it keeps its running tasks but gets no new ones: upgrade swarmlet there")
     if message := "; ".join(filter(None, reasons)):
         document["Status"]["Message"] = message
     return document

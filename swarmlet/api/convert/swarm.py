@@ -14,8 +14,8 @@ from swarmlet.api.backend import DEFAULT_SPEC, InitRequest, JoinRequest
 from swarmlet.docker.times import nanoseconds, timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.manager.rootrotation import RootInfo, is_rotating, newest_root
 from swarmlet.model import Availability, Cluster, ClusterSpec, LogDriver
+lazy from swarmlet.manager.rootrotation import RootInfo, is_rotating, newest_root
 
 #: What the docker client sends when no address was given: the daemon's own choice holds.
 LISTEN_DEFAULTS = ("", "0.0.0.0:2377", "0.0.0.0")

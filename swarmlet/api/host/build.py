@@ -100,7 +100,6 @@ async def build(call: Call) -> Answer:
 
     head, rest = await _read_line(call)
     request = read_build(head, call.node.images.platform)
-    # Not in the document, of which older daemons refuse what they do not know.
     request = replace(request, is_kept=call.request.query.flag("keep", default=True))
     holds = call.request.query.flag("hold")
 
