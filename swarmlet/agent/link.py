@@ -468,6 +468,7 @@ class Link:
             life=self._life,
             clock=time.time(),
             files=self._files(),
+            monotonic=trio.current_time(),
         )
 
     async def _greet(self, stream: FrameStream, hello: Hello) -> Welcome | Redirect:

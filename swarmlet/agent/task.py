@@ -193,6 +193,7 @@ class LocalTask:
             opening=is_well and not ready,
             listens=self.listens,
             held=self.held,
+            ready_at=self.ready_since if ready and self.held is not None else None,
         )
 
 

@@ -87,7 +87,7 @@ class Report:
         texts += seen.ipv6_ports or ()
         for end in seen.ends:
             texts += (end.container, end.error, end.last_words)
-        return 128 + 64 * len(seen.ends) + 4 * sum(map(len, texts))
+        return 144 + 64 * len(seen.ends) + 4 * sum(map(len, texts))
 
 
 def bounded(seen: Observation) -> Observation:
@@ -156,6 +156,7 @@ class Hello:
     life: int = 0
     clock: float = 0.0  # what the node's says
     files: tuple[HeldFile, ...] = ()
+    monotonic: float = 0.0  # now, by the clock of Observation.ready_at
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -244,7 +244,9 @@ class Dispatcher:
         observations = leadership.observations
         leadership.time.hear(session.node, hello.clock)
         reports = self._believable(session.node, hello.reports)
-        observations.report(session.node, reports, complete=True, now=leadership.now())
+        observations.report(
+            session.node, reports, complete=True, now=leadership.now(), node_now=hello.monotonic
+        )
         observations.hold_images(session.node, hello.images)
         cluster = leadership.store.state.cluster
         assert cluster is not None

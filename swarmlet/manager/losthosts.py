@@ -1,14 +1,16 @@
 """Decides whether the new version of a service takes its hosts down. Pure.
 
-A host that stays down tells nothing, and one alone may have lost its power. So the hosts are judged
-together. The log is enough for that, since the leader may be one of them.
+There is one rule. Each time that a host goes down under a new task that is still being watched is
+one loss, whether the host stays down or comes back. An update may lose one host by chance, or a
+tenth of those that it has reached, but no host or slot twice. Beyond that budget every slot with a
+loss has failed. Hosts that stay down are read from the log, since the leader may be one of them.
 
 An update that has paused for this reason is halted: no further host gets its version.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Set
 from dataclasses import replace
 
 from swarmlet.manager.decisions import (
@@ -26,6 +28,7 @@ from swarmlet.manager.taskindex import ServiceTasks
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Desired,
+    Node,
     NodeId,
     NodeState,
     Service,
@@ -39,12 +42,8 @@ from swarmlet.util.records import dataclass
 #: Seconds until a host that has crashed is DOWN, with the grace for its daemon and the leader's
 #: doubt of itself (liveness.py).
 NOTICED_WITHIN = 120.0
-#: The version is to blame from so many hosts on, if they are more than this part of those that have
-#: got it: in a large fleet a few go down during any update.
-HOSTS_MIN = 2
+#: The part of the hosts reached that may go down by chance: in a large fleet a few always do.
 PART_BY_CHANCE = 0.1
-SEVERAL_HOSTS = "hosts went down soon after they got the new version"
-SEVERAL_TIMES = "times just after the new version started there"
 PAUSED = {UpdatePhase.PAUSED, UpdatePhase.ROLLBACK_PAUSED}
 
 
@@ -56,38 +55,72 @@ class Failure:
     blames_hosts: bool = False
 
 
-def taken_down(
-    view: View, service: Service, tasks: Iterable[Task], monitor: float, order: UpdateOrder
+def lost_hosts(
+    view: View, service: Service, tasks: ServiceTasks, monitor: float, order: UpdateOrder
 ) -> Steps[dict[tuple[int, NodeId], Failure]]:
-    """The places whose hosts this update has taken down, with the reason.
+    """The slots whose hosts this update has taken down, with the reason; none within the budget.
 
     What went down before a paused update went on is forgotten, as is what was shut down in order.
     """
     assert service.update
+    since, nodes = service.update.started_at, view.state.nodes
     down = {
-        node.id: node
-        for node in view.state.nodes.values()
-        if node.state is NodeState.DOWN and node.state_since >= service.update.started_at
+        node.id
+        for node in nodes.values()
+        if node.state is NodeState.DOWN and node.state_since >= since
         if not shuts_down(view, node.id)
     }
-    if len(down) < HOSTS_MIN:
+    if not down and not view.lost_at:
+        return {}
+    losses: dict[NodeId, int] = {}
+    lost: list[Task] = []
+    for task, pause in paced(_suspects(service, tasks, down)):
+        yield from pause
+        if not _is_new(service, task) or (node := nodes.get(task.node)) is None:
+            continue
+        is_down = node.id in down and _may_be_cause(view, task, node.state_since - monitor, order)
+        if count := is_down + _reboots(view, task, node, since, monitor):
+            losses[node.id] = max(count, losses.get(node.id, 0))
+            lost.append(task)
+    total = sum(losses.values())
+    if total <= 1:
         return {}
     reached: set[NodeId] = set()
-    lost: list[Task] = []
     for task, pause in paced(tasks):
         yield from pause
-        is_new = task.created_at >= service.spec_version_at
-        if task.node and task.spec_version == service.spec_version and is_new:
+        if task.node and _is_new(service, task):
             reached.add(task.node)
-            node = down.get(task.node)
-            if node and _may_be_cause(view, task, node.state_since - monitor, order):
-                lost.append(task)
-    names = sorted(name_of(down[id_]) for id_ in {task.node for task in lost})
-    if len(names) < HOSTS_MIN or len(names) <= PART_BY_CHANCE * len(reached):
+    slots = {task.place for task in lost}
+    if total <= min(len(losses), len(slots), PART_BY_CHANCE * len(reached)):
         return {}
+    names = sorted(name_of(nodes[id_]) for id_ in losses)
     named = ", ".join(names[:NAMED_MAX]) + (", …" if len(names) > NAMED_MAX else "")
-    why = f"{len(names)} {SEVERAL_HOSTS} ({named})"
+    why = f"hosts went down {total} times soon after they got the new version ({named})"
     return {task.place: Failure(f"task {task.id}: {why}", blames_hosts=True) for task in lost}
+
+
+def _is_new(service: Service, task: Task) -> bool:
+    """Whether this update made *task*; a rollback also finds earlier tasks of its version."""
+    return task.spec_version == service.spec_version and task.created_at >= service.spec_version_at
+
+
+def _suspects(service: Service, tasks: ServiceTasks, down: Set[NodeId]) -> list[Task]:
+    """The tasks that may have lost a host, found in the index without a look at all others."""
+    version = service.spec_version
+    on_down = tasks.sole_where(version, down.__contains__) if version in tasks.sole else set()
+    found = {task.id: task for task in tasks.tasks_in(on_down | tasks.doubled)}
+    found |= tasks.uneasy | tasks.over.get(version, {})
+    return sorted(found.values(), key=lambda task: (task.created_at, task.id))
+
+
+def _reboots(view: View, task: Task, node: Node, since: float, monitor: float) -> int:
+    """How often *node* went down under *task* and came back; 0 once the task has proved good."""
+    seen = view.observations.get(task.id)
+    if seen is None or view.lost_at.get(task.id, 0.0) < since:
+        return 0
+    until = node.state_since if node.state is NodeState.DOWN else view.now
+    ready_for = max(view.held.get(task.id, 0.0), until - view.ready_since.get(task.id, until))
+    return seen.losses if ready_for <= monitor else 0
 
 
 def _may_be_cause(view: View, task: Task, good_if_before: float, order: UpdateOrder) -> bool:

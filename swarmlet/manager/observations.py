@@ -7,6 +7,7 @@ One owner: the session server writes, the loops take a View.
 from __future__ import annotations
 
 import dataclasses
+import math
 from collections.abc import Iterable, Mapping
 
 from swarmlet.cluster.session import IMAGES_BYTES_MAX, HeldImage, HostView, Report
@@ -53,9 +54,19 @@ class Observations:
         self._copies: View | None = None  # of what changes in place; None: to be made
 
     def report(
-        self, node: NodeId, reports: Iterable[Report], *, complete: bool, now: float
+        self,
+        node: NodeId,
+        reports: Iterable[Report],
+        *,
+        complete: bool,
+        now: float,
+        node_now: float | None = None,
     ) -> None:
-        """Take what *node* says of its tasks; *complete*: a session begins with these alone."""
+        """Take what *node* says of its tasks; *complete*: a session begins with these alone.
+
+        *node_now* is the node's monotonic clock. With it, the time that a task was ready under an
+        earlier leader counts, and an update does not watch the task all over again.
+        """
         reports = list(reports)
         if complete:
             named = {report.task for report in reports}
@@ -77,6 +88,10 @@ class Observations:
             self._node_of[report.task] = node
             self._tasks_of.setdefault(node, {})[report.task] = None
             self._keep_times(report.task, known, seen, now)
+            if known is None and seen.ready and node_now is not None and seen.ready_at is not None:
+                ready_for = node_now - seen.ready_at
+                if 0 < ready_for < math.inf:
+                    self._ready_since[report.task] = now - ready_for
         self._change()
 
     def _keep_times(

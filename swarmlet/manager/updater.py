@@ -1,17 +1,18 @@
-"""Updater: from an older spec version to the current one, a few places at a time.
+"""The updater moves a service from an older spec version to the current one, a few slots at a time.
 
-Pure. Everything it needs is in the view, so a new leader goes on where the old one stopped: a
-place is dirty while its task is of another version; a new task is good once it has been ready
-for *monitor* seconds; its worker then waits *delay* before it takes the next place.
+Pure. Each look classifies every slot once (SlotState) and then counts: too many failed slots stop
+the update, slots in progress use up its parallelism, old slots fill what is left of that, and the
+update is complete when every slot is done. For a global service, a node takes the place of a slot.
 
-A new task that finds no node holds its worker, unless the version before would find none either.
-The update then goes on, but only in places where the next task is sure of its room.
+Everything it needs is in the view, so a new leader goes on where the old one stopped. The nodes
+time their own tasks, so it need not watch those again (Observation.held and ready_at).
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterable, Set
+import enum
+from collections.abc import Callable, Container, Iterable, Mapping, Set
 from functools import cache, partial, reduce
 from operator import attrgetter, or_
 
@@ -29,10 +30,9 @@ from swarmlet.manager.decisions import (
 from swarmlet.manager.losthosts import (
     NOTICED_WITHIN,
     PAUSED,
-    SEVERAL_TIMES,
     Failure,
     is_halted,
-    taken_down,
+    lost_hosts,
 )
 from swarmlet.manager.scheduler import Room
 from swarmlet.manager.stickynodes import is_pinned, last_at_home
@@ -65,17 +65,42 @@ from swarmlet.util.records import dataclass
 
 UNDER_WAY = {UpdatePhase.UPDATING, UpdatePhase.ROLLBACK_STARTED}
 SETTLED = {UpdatePhase.COMPLETED, UpdatePhase.ROLLBACK_COMPLETED}
-#: A host that goes down under a new task is taken for a power cut. So many in one place are not.
-LOSSES_THAT_FAIL = 2
 
 
-@dataclass(frozen=True, slots=True)
-class _PlaceUnderUpdate:
-    """A slot, or a node of a global service, with its tasks of both versions."""
+class SlotState(enum.Enum):
+    """How far the update of one slot is. Slots whose node is away are left out."""
+
+    OLD = enum.auto()  # it waits for its turn
+    STARTING = enum.auto()  # its new task is not ready yet
+    #: Its new task fits on no node, and one of the version before would not either. The update goes
+    #: on, but only in slots whose next task is sure to have room.
+    UNPLACEABLE = enum.auto()
+    WATCHED = enum.auto()  # its new task is ready, but not yet for the monitor time
+    DELAYED = enum.auto()  # it has passed that, and the update's delay runs
+    GOOD = enum.auto()
+    FAILED = enum.auto()  # a new task has failed, and no other one is ready
+
+
+#: The slots that count against the update's parallelism.
+IN_PROGRESS = SlotState.STARTING, SlotState.WATCHED, SlotState.DELAYED
+
+
+@dataclass(slots=True)
+class _Slot:
+    """A slot with its wanted tasks of both versions. _classify() fills in the rest."""
 
     old: list[Task]
     new: list[Task]
-    failed: Failure | None = None  # why a new task in this place failed
+    #: Why a new task failed here. That counts even if the next one runs well.
+    failure: Failure | None = None
+    state: SlotState = SlotState.OLD
+    until: float = 0.0  # when WATCHED or DELAYED ends
+    stops_old: bool = False  # its old tasks are to stop now
+
+    @property
+    def is_done(self) -> bool:
+        has_passed = self.state in (SlotState.DELAYED, SlotState.GOOD)
+        return has_passed or self.failure is not None
 
 
 def advance_in_steps(
@@ -83,14 +108,13 @@ def advance_in_steps(
 ) -> Steps[Decisions]:
     """Return the next steps of *service*'s update; none when there is none.
 
-    *coming* tasks are being made in places that have none: those do not serve either.
+    *coming* tasks are being made in slots that have none: those do not serve either.
     """
     status = service.update
     if status is not None and status.phase in PAUSED and not is_halted(status):
         return (yield from _watch_paused(view, service, service_tasks, status))
     if status is None or status.phase not in UNDER_WAY:
         return _reopen(view, service, service_tasks)
-    rolling_back = status.phase is UpdatePhase.ROLLBACK_STARTED
     config = config_of(service)
     order = order_of(service, config)
     absent = away = yield from _slots_away(view, service, service_tasks)
@@ -101,78 +125,118 @@ def advance_in_steps(
             node for node in service_tasks.places if not _takes_tasks(view, NodeId(str(node)))
         }
     passed, queues = yield from _passed_over(view, service, service_tasks, absent, config)
-    by_place = yield from _places(
-        view, service, service_tasks.tasks_outside(passed | absent), config
-    )
-    places = [by_place[key] for key in sorted(by_place)]
-    failures = yield from taken_down(view, service, service_tasks, config.monitor, order)
-    count = len(places) + len(passed) + sum(key not in by_place for key in failures)
-    failures |= {key: place.failed for key, place in by_place.items() if place.failed}
-    too_many = len(failures) > config.max_failure_ratio * count
+    tasks = service_tasks.tasks_outside(passed | absent)
+    crashes = yield from _failures(view, service, tasks, config)
+    losses = yield from lost_hosts(view, service, service_tasks, config.monitor, order)
+    failures = crashes | losses
+    by_key = yield from _slots(service, tasks, failures)
+    total = len(passed) + len(by_key.keys() | failures.keys())
+    too_many = len(failures) > config.max_failure_ratio * total
     if too_many and config.failure_action is not FailureAction.CONTINUE:
         first = min(failures, key=lambda key: (not failures[key].blames_hosts, key))
         return _on_failure(service, config, failures[first])
-    if _awaits_report(view, service, service_tasks):
+    slots = [by_key[key] for key in sorted(by_key)]
+    is_untried = (away or coming) and not slots
+    if is_untried or _awaits_report(view, service, service_tasks):
         return Decisions()
-    if (away or coming) and not places:
-        return Decisions()  # the new version has not been tried anywhere
+    if adoptions := (yield from _adopt(view, service, slots)):
+        return adoptions
+
+    unplaceable = yield from _unplaceable(view, service, service_tasks, slots, room)
     decisions = Decisions()
-    for place, pause in paced(places):
+    by_state: dict[SlotState, list[_Slot]] = {state: [] for state in SlotState}
+    for slot, pause in paced(slots):
         yield from pause
-        if not place.new and _may_stay(view, service, place.old):
-            decisions.append(Adopt(place.old[0], service))
-    if decisions:
+        _classify(view, slot, config, order, unplaceable)
+        by_state[slot.state].append(slot)
+        if slot.stops_old:
+            decisions.extend(SetDesired(task, Desired.SHUTDOWN) for task in slot.old)
+        if slot.until:
+            decisions.wake(slot.until)
+    waiting = by_state[SlotState.OLD]
+    if not waiting and not decisions and _is_complete(slots):
+        return _complete(view, service, status)
+
+    parallelism = config.parallelism or total
+    free = parallelism - coming - sum(len(by_state[state]) for state in IN_PROGRESS)
+    if free <= 0:
         return decisions
-    crowded_out = yield from _crowded_out(view, service, service_tasks, places, room)
-    busy = coming
-    dirty: list[_PlaceUnderUpdate] = []
-    for place, pause in paced(places):
+    if unplaceable:
+        has_room = _room_for(view, next(iter(unplaceable.values())), order, room)
+        waiting = yield from _with_room(waiting, queues, parallelism, has_room)
+    for slot, pause in paced((yield from _idle_first(view, waiting))[:free]):
         yield from pause
-        if not place.new:
-            # Start-first has had its try where a new task failed: the old one stays.
-            if place.old and not (place.failed and order is UpdateOrder.START_FIRST):
-                dirty.append(place)
-            continue
-        until = _good_at(view, place.new, config.monitor)
-        serves = any(view.is_seen_ready(task) for task in place.new)
-        if place.old and not serves and any(view.is_ready(task) for task in place.old):
-            # Begun by the update that this one takes the place of.
-            if order is UpdateOrder.STOP_FIRST:
-                dirty.append(place)
-            else:
-                busy += not place.failed
-            continue
-        if place.old and (order is UpdateOrder.STOP_FIRST or serves):
-            decisions.extend(SetDesired(task, Desired.SHUTDOWN) for task in place.old)
-        if until is None:
-            # Its worker does not wait for what failed, or had no room before.
-            busy += not place.failed and place.new[0].place not in crowded_out
-        elif view.now < until + config.delay:
-            # The worker that updated this place still watches it, or takes its pause.
-            busy += 1
-            decisions.wake(until if view.now < until else until + config.delay)
-    awaited = [p for p in places if p.old or not p.new or p.new[0].place not in crowded_out]
-    # Where no task of the new version has been tried, the update is not over.
-    if not dirty and not decisions and all(_is_good(view, p, config) for p in awaited or places):
-        phase = UpdatePhase.ROLLBACK_COMPLETED if rolling_back else UpdatePhase.COMPLETED
-        message = "rollback completed" if rolling_back else "update completed"
-        done = dataclasses.replace(status, phase=phase, completed_at=view.now, message=message)
-        return Decisions([SetUpdate(service, done)])
-    parallelism = config.parallelism or len(places) + len(passed)
-    if crowded_out and busy < parallelism:
-        has_room = _room_for(view, next(iter(crowded_out.values())), order, room)
-        dirty = yield from _with_room(dirty, queues, parallelism, has_room)
-    # First places that serve no client, as the tasks of an update that this one takes the place of:
-    # else both together would take more out of service than either may.
-    idle: list[_PlaceUnderUpdate] = []
-    serving: list[_PlaceUnderUpdate] = []
-    for place, pause in paced(dirty):
-        yield from pause
-        (serving if any(map(view.is_ready, place.old)) else idle).append(place)
-    for place, pause in paced((idle + serving)[: max(0, parallelism - busy)]):
-        yield from pause
-        decisions.add(_replace(view, service, place, order))
+        decisions.add(_replace(view, service, slot, order))
     return decisions
+
+
+def _classify(
+    view: View,
+    slot: _Slot,
+    config: UpdateConfig,
+    order: UpdateOrder,
+    unplaceable: Container[tuple[int, NodeId]],
+) -> None:
+    """Set the state of *slot*, when that ends, and whether its old tasks are to stop."""
+    stops_first = order is UpdateOrder.STOP_FIRST
+    new_serves = any(map(view.is_seen_ready, slot.new))
+    not_ready = SlotState.FAILED if slot.failure else SlotState.STARTING
+    if not slot.new:
+        # With start-first, the old task stays where a new one has failed.
+        may_begin = slot.old and (stops_first or not slot.failure)
+        slot.state = SlotState.OLD if may_begin else SlotState.FAILED
+        return
+    if not new_serves and any(map(view.is_ready, slot.old)):
+        # With stop-first, an earlier update made the new task, and the old one awaits its turn.
+        slot.state = SlotState.OLD if stops_first else not_ready
+        return
+    slot.stops_old = stops_first or new_serves
+    good_at = _good_at(view, slot.new, config.monitor)
+    if good_at is None:
+        slot.state = SlotState.UNPLACEABLE if slot.new[0].place in unplaceable else not_ready
+    elif view.now < good_at:
+        slot.state, slot.until = SlotState.WATCHED, good_at
+    elif view.now < good_at + config.delay:
+        slot.state, slot.until = SlotState.DELAYED, good_at + config.delay
+    else:
+        slot.state = SlotState.GOOD
+
+
+def _is_complete(slots: list[_Slot]) -> bool:
+    """Empty unplaceable slots are not waited for, unless the version was tried nowhere else."""
+    awaited = [slot for slot in slots if slot.old or slot.state is not SlotState.UNPLACEABLE]
+    return all(slot.is_done for slot in awaited or slots)
+
+
+def _complete(view: View, service: Service, status: UpdateStatus) -> Decisions:
+    rolling_back = status.phase is UpdatePhase.ROLLBACK_STARTED
+    phase = UpdatePhase.ROLLBACK_COMPLETED if rolling_back else UpdatePhase.COMPLETED
+    message = "rollback completed" if rolling_back else "update completed"
+    done = dataclasses.replace(status, phase=phase, completed_at=view.now, message=message)
+    return Decisions([SetUpdate(service, done)])
+
+
+def _adopt(view: View, service: Service, slots: list[_Slot]) -> Steps[Decisions]:
+    """Make old tasks current that the update need not replace."""
+    decisions = Decisions()
+    for slot, pause in paced(slots):
+        yield from pause
+        if not slot.new and _may_stay(view, service, slot.old):
+            decisions.append(Adopt(slot.old[0], service))
+    return decisions
+
+
+def _idle_first(view: View, slots: list[_Slot]) -> Steps[list[_Slot]]:
+    """Put the slots first that serve no client, such as those that an earlier update has begun.
+
+    Otherwise both updates together would take more out of service than either may.
+    """
+    idle: list[_Slot] = []
+    serving: list[_Slot] = []
+    for slot, pause in paced(slots):
+        yield from pause
+        (serving if any(map(view.is_ready, slot.old)) else idle).append(slot)
+    return idle + serving
 
 
 def _watch_paused(
@@ -180,7 +244,7 @@ def _watch_paused(
 ) -> Steps[Decisions]:
     """Tasks that end are replaced by the new version, which may yet take hosts down."""
     config = service.spec.update if status.phase is UpdatePhase.PAUSED else service.spec.rollback
-    lost = yield from taken_down(view, service, tasks, config.monitor, order_of(service, config))
+    lost = yield from lost_hosts(view, service, tasks, config.monitor, order_of(service, config))
     if not lost:
         return Decisions()
     message = f"{status.message}; then of {lost[min(lost)].reason}"
@@ -231,11 +295,11 @@ def _waits_for_nodes(service: Service) -> bool:
     return is_replicated and waits
 
 
-def _crowded_out(
+def _unplaceable(
     view: View,
     service: Service,
     service_tasks: ServiceTasks,
-    places: list[_PlaceUnderUpdate],
+    places: list[_Slot],
     room: Room,
 ) -> Steps[dict[tuple[int, NodeId], Task]]:
     """The new tasks that fit nowhere, and would not in the version that ran before, by place."""
@@ -282,11 +346,11 @@ def _room_for(view: View, new: Task, order: UpdateOrder, room: Room) -> Callable
 
 
 def _with_room(
-    dirty: list[_PlaceUnderUpdate],
+    dirty: list[_Slot],
     queues: list[Iterable[Task]],
     most: int,
     has_room: Callable[[Task], bool],
-) -> Steps[list[_PlaceUnderUpdate]]:
+) -> Steps[list[_Slot]]:
     """The *dirty* places that have room, and the first *most* such of each of the *queues*."""
     found = []
     for place, pause in paced(dirty):
@@ -298,7 +362,7 @@ def _with_room(
         for old, pause in paced(queue):
             yield from pause
             if has_room(old):
-                found.append(_PlaceUnderUpdate([old], []))
+                found.append(_Slot([old], []))
                 if len(found) == enough:
                     break
     return sorted(found, key=lambda place: place.old[0].place)
@@ -386,18 +450,18 @@ def _is_steady(view: View, node: NodeId) -> bool:
     return view.is_up(node) and view.connections.get(node) is not Connection.DISCONNECTED
 
 
-def _places(
-    view: View, service: Service, tasks: list[Task], config: UpdateConfig
-) -> Steps[dict[tuple[int, NodeId], _PlaceUnderUpdate]]:
-    failed = yield from _failures(view, service, tasks, config)
-    by_place = {key: _PlaceUnderUpdate([], [], reason) for key, reason in failed.items()}
+def _slots(
+    service: Service, tasks: list[Task], failures: Mapping[tuple[int, NodeId], Failure]
+) -> Steps[dict[tuple[int, NodeId], _Slot]]:
+    """Group *tasks* by slot. A slot without a wanted task is left out unless it has failed."""
+    by_key: dict[tuple[int, NodeId], _Slot] = {}
     for task, pause in paced(tasks):
         yield from pause
-        if task.outcome is not None or task.desired > Desired.RUNNING:
-            continue
-        place = by_place.setdefault(task.place, _PlaceUnderUpdate([], []))
-        (place.new if is_current(service, task) else place.old).append(task)
-    return by_place
+        if is_wanted(task) or task.place in failures:
+            slot = by_key.setdefault(task.place, _Slot([], [], failures.get(task.place)))
+            if is_wanted(task):
+                (slot.new if is_current(service, task) else slot.old).append(task)
+    return by_key
 
 
 def _slots_away(view: View, service: Service, service_tasks: ServiceTasks) -> Steps[set[PlaceKey]]:
@@ -462,11 +526,6 @@ def _good_at(view: View, new: list[Task], monitor: float) -> float | None:
     return min(times, default=None)
 
 
-def _is_good(view: View, place: _PlaceUnderUpdate, config: UpdateConfig) -> bool:
-    until = _good_at(view, place.new, config.monitor)
-    return bool(place.failed) or (until is not None and view.now >= until)
-
-
 def _failures(
     view: View, service: Service, tasks: list[Task], config: UpdateConfig
 ) -> Steps[dict[tuple[int, NodeId], Failure]]:
@@ -480,7 +539,6 @@ def _failures(
     failed: dict[tuple[int, NodeId], Failure] = {}
     mine = [t for t in tasks if is_current(service, t) and t.created_at >= service.spec_version_at]
     runs_once = service.spec.task.restart.condition is RestartCondition.NONE
-    losses: dict[tuple[int, NodeId], int] = {}
     newest: dict[tuple[int, NodeId], float] = {}
     for task, pause in paced(mine):
         yield from pause
@@ -494,11 +552,6 @@ def _failures(
         at = _failed_at(view, task)
         if at is not None and at >= service.update.started_at:
             failed[task.place] = Failure(f"task {task.id}: {_why_ended(view.status_of(task))}")
-        elif lost := _losses(view, task, service.update.started_at, config.monitor):
-            count = losses[task.place] = losses.get(task.place, 0) + lost
-            if count >= LOSSES_THAT_FAIL:
-                why = f"a host went down {count} {SEVERAL_TIMES}"
-                failed[task.place] = Failure(f"task {task.id}: {why}", blames_hosts=True)
     return failed
 
 
@@ -523,20 +576,6 @@ def _awaits_report(view: View, service: Service, service_tasks: ServiceTasks) ->
         if task.outcome is not None and task.node not in view.reported
         if task.outcome.state in _FAILED
     )
-
-
-def _losses(view: View, task: Task, since: float, monitor: float) -> int:
-    """How often its host went down under *task*; 0 if not *since* then, or if it proved good."""
-    seen, node = view.observations.get(task.id), view.state.nodes.get(task.node)
-    is_down = node is not None and node.state is NodeState.DOWN
-    if seen is None or node is None or not (is_down or seen.ends):
-        return 0
-    until = node.state_since if is_down else view.now
-    if until - view.ready_since.get(task.id, until) > monitor:
-        return 0
-    if is_down and seen.state is TaskState.RUNNING and until >= since:
-        return seen.losses + 1
-    return seen.losses if view.lost_at.get(task.id, 0.0) >= since else 0
 
 
 def _failed_at(view: View, task: Task) -> float | None:
@@ -587,9 +626,7 @@ def _on_failure(service: Service, config: UpdateConfig, failure: Failure) -> Dec
     return Decisions([SetUpdate(service, paused)])
 
 
-def _replace(
-    view: View, service: Service, place: _PlaceUnderUpdate, order: UpdateOrder
-) -> Decisions:
+def _replace(view: View, service: Service, place: _Slot, order: UpdateOrder) -> Decisions:
     stops = [SetDesired(task, Desired.SHUTDOWN) for task in place.old]
     if place.new:
         return Decisions([*stops])

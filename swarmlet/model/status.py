@@ -64,6 +64,8 @@ class Observation:
     *ipv6_ports*: at which of its ports, such as "80/tcp", it takes clients of IPv6 by the ingress
     network; None: too early to say. *held*: the most seconds for which it was ready, and then no
     longer; None: its node has not watched it from the start, or is of an older release.
+    *ready_at*: when it became ready, by its node's monotonic clock (Hello.monotonic); None: it is
+    not ready, or its node cannot tell.
     """
 
     state: TaskState
@@ -82,6 +84,7 @@ class Observation:
     listens: int | None = None
     ipv6_ports: tuple[str, ...] | None = ()
     held: float | None = None
+    ready_at: float | None = None
 
     @property
     def losses(self) -> int:

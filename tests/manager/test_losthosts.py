@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Container
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from swarmlet.cluster.session import HostView
-from swarmlet.manager.losthosts import SEVERAL_HOSTS, is_halted
+from swarmlet.manager.losthosts import is_halted
 from swarmlet.model import (
     Desired,
+    End,
     FailureAction,
     Global,
     NodeId,
@@ -184,9 +186,25 @@ def test_the_words_of_a_failed_task_halt_nothing() -> None:
     update(world, web)
     world.tick(2)
     new = next(task for task in world.tasks(web) if task.spec_version == 2)
-    world.observe(new.id, TaskState.FAILED, error=f"2 {SEVERAL_HOSTS}")
+    world.observe(new.id, TaskState.FAILED, error="hosts went down 2 times")
     world.tick(3)
     status = world.state.services[web].update
     assert status is not None
-    assert SEVERAL_HOSTS in status.message
+    assert "hosts went down" in status.message
     assert not is_halted(status)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "reboots", "halts"),
+    [(4, [1], False), (4, [1, 1], True), (20, [1, 1], False), (20, [2], True), (20, [1] * 3, True)],
+)
+def test_hosts_that_come_back_count_in_the_same_budget(nodes, reboots, halts) -> None:
+    world = World(nodes)
+    web = started(world, mode=Global(), update=replace(rolling(parallelism=0), monitor=30.0))
+    update(world, web)
+    world.tick(8)
+    for task, times in zip(world.running(web), reboots, strict=False):
+        ends = tuple(End(attempt=attempt, at=0) for attempt in range(times))
+        world.observe(task.id, TaskState.RUNNING, ready=True, attempt=times, ends=ends)
+    world.look()
+    assert is_halted(world.state.services[web].update) is halts

@@ -296,3 +296,16 @@ async def test_a_writer_of_an_earlier_term_does_not_blame_other_clients():
     leadership.term += 1  # not the log's
     with pytest.raises(Unavailable, match="not made: a new leader was elected"):
         await Writer(leadership, "request").write(lambda state, draft: "")
+
+
+@pytest.mark.parametrize(("is_timed", "begun"), [(True, 2), (False, 1)], ids=["timed", "untimed"])
+def test_the_time_that_a_node_has_watched_its_task_counts(is_timed: bool, begun: int) -> None:
+    world = World(3)
+    web, task = watched(world)
+    world.observe(task, TaskState.RUNNING, ready=True, ready_at=world.now if is_timed else None)
+    world.now += 30  # of the 42 seconds of monitor time and delay
+    world.change_leader(looks_first=True)
+    world.tick(8)
+    assert sum(one.spec_version == 2 for one in world.tasks(web)) == 1
+    world.tick(8)
+    assert sum(one.spec_version == 2 for one in world.tasks(web)) == begun

@@ -568,7 +568,7 @@ def test_a_version_that_takes_its_host_down_again_is_rolled_back(times, image, m
 
 def test_an_update_that_lost_hosts_have_paused_can_go_on() -> None:
     world, web = hosts_go_down(2, rolling())
-    assert "a host went down 2 times" in str(world.state.services[web].update)
+    assert "hosts went down 2 times" in str(world.state.services[web].update)
     world.update(web, world.state.services[web].spec)
     world.tick(30)
     assert world.phase(web) is UpdatePhase.COMPLETED

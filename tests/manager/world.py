@@ -218,7 +218,7 @@ class World:
             self.unheard = set()
         for node in sorted(self.state.nodes.keys() - self.silent):
             mine = [Report(t, s) for t, s in before._seen.items() if before._node_of[t] == node]
-            self.told.report(node, mine, complete=True, now=self.now)
+            self.told.report(node, mine, complete=True, now=self.now, node_now=self.now)
 
     def tick(self, seconds: int = 1) -> None:
         for _ in range(seconds):
