@@ -137,7 +137,9 @@ async def test_how_long_a_task_was_ready_is_told_by_a_daemon_that_saw_it_all(
         await until(lambda: worker.observations[VICTIM].ready)
         await trio.sleep(100)
         assert worker.observations[VICTIM].held == 0
-        assert worker.observations[VICTIM].ready_at == pytest.approx(trio.current_time() - 100, abs=2)
+        assert worker.observations[VICTIM].ready_at == pytest.approx(
+            trio.current_time() - 100, abs=2
+        )
         await crash(host, 2)
         await until(lambda: worker.observations[VICTIM].attempt == 2)
         assert worker.observations[VICTIM].held == pytest.approx(100, abs=2)

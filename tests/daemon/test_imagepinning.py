@@ -12,13 +12,13 @@ from trio.testing import MockClock
 
 from swarmlet.cluster.session import HeldImage
 from swarmlet.daemon import imagepinning
-from swarmlet.daemon.imagepinning import ImagePinner, NoSuchImage
+from swarmlet.daemon.imagepinning import ImagePinner
 from swarmlet.daemon.imagesharing import NodeSharing
 from swarmlet.images.errors import ImageNotFound, RegistryDenied, RegistryError, RegistryUnavailable
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest, Reference, parse_reference
 from swarmlet.images.store import ImageStore
-from swarmlet.manager.errors import ControlError
+from swarmlet.manager.errors import ControlError, NoSuchImage
 from swarmlet.manager.leadership import REPORTS_PATIENCE, Leadership
 from swarmlet.model import (
     Connection,
