@@ -18,7 +18,6 @@ EVERY_RUN = (
     "test_membership.py",
     "test_docs.py",
     "test_faults.py",
-    "test_released_client.py",
     "test_releases.py",
     "test_upgrade.py",
 )

@@ -236,12 +236,7 @@ class Request:
 
     @property
     def is_of_own_cli(self) -> bool:
-        return self.headers.get("user-agent") == "swarmlet" or self.is_of_first_cli
-
-    @property
-    def is_of_first_cli(self) -> bool:
-        """That of release 0.1.0 gives no name, and is known by its version of the API."""
-        return "user-agent" not in self.headers and self.version == (1, 50)
+        return self.headers.get("user-agent") == "swarmlet"
 
     @property
     def may_be_of_rsyslog(self) -> bool:

@@ -113,23 +113,14 @@ async def test_leader_that_loses_its_power_while_it_is_dialled(
     assert not patience
 
 
-async def test_the_leader_is_asked_in_a_version_that_its_release_takes(api: Api) -> None:
+async def test_the_leader_is_asked_in_the_version_of_the_client(api: Api) -> None:
     async def echo(call: Call) -> Answer:
         return Response(200, call.request.target.encode())
 
     api.fake.more_routes = (Route("GET", "/t/echo", echo, Right.READ),)
-    for asked, passed in (("/v1.57", "/v1.50"), ("/v1.41", "/v1.41"), ("", "")):
+    for asked in ("/v1.57", "/v1.41", ""):
         reply = await api.call("GET", f"{asked}/t/echo?a=/b", node=H2)
-        assert reply.text == f"{passed}/t/echo?a=/b".encode()
-
-
-async def test_the_leader_takes_a_client_for_what_it_is(api: Api) -> None:
-    async def tell(call: Call) -> Answer:
-        return Response(200, str(call.request.is_of_own_cli).encode())
-
-    api.fake.more_routes = (Route("GET", "/t/tell", tell, Right.READ),)
-    for version, is_own in (("/v1.57", b"False"), ("/v1.50", b"True")):
-        assert (await api.call("GET", f"{version}/t/tell", node=H2)).text == is_own
+        assert reply.text == f"{asked}/t/echo?a=/b".encode()
 
 
 async def test_large_answer_passes_with_its_headers(long_api: Api) -> None:

@@ -431,16 +431,13 @@ async def test_container_of_a_follower_ends_the_stream(web: Api) -> None:
     assert lines(reply.text) == ["bye"]
 
 
-@pytest.mark.parametrize("asked", [H1, H2])
-async def test_task_that_was_just_started_again_shows_its_last_words(
-    web: Api, asked: NodeId
-) -> None:
+async def test_task_that_was_just_started_again_shows_its_last_words(web: Api) -> None:
     task = next(t for t in web.fake.cluster.state.tasks.values() if t.node == H2)
     seen = web.fake.cluster.observations[task.id]
     web.fake.cluster.observations[task.id] = dataclasses.replace(
         seen, attempt=1, exit_code=3, error="task: non-zero exit (3)", log_tail=("oops",)
     )
-    reply = await web.call("GET", f"/services/web/logs?{ALL}", node=asked)
+    reply = await web.call("GET", f"/services/web/logs?{ALL}")
     assert lines(reply.text) == [
         "oops",
         "note: the container is gone; these were its last lines. It ended with exit code 3: "

@@ -96,9 +96,7 @@ async def test_what_is_empty_is_null_or_a_list_as_its_client_sent_it() -> None:
         await b.host.api("POST", "/containers/create?name=library", json.dumps(body).encode())
         assert await shown("library") == [None, [], None, None, [], None]
         await b.swarmlet("create", "--name", "own", "busybox", "true")
-        # The command line of 0.1.0 does not say who it is.
-        await b.host.api("POST", "/v1.50/containers/create?name=old", json.dumps(body).encode())
-        assert await shown("own") == await shown("old") == [[], [], [], {}, None, None]
+        assert await shown("own") == [[], [], [], {}, None, None]
         await b.docker("network", "create", "--config-only", "settings")
         for network in ("host", "none", "settings"):
             assert (await b.inspect(network))["IPAM"]["Config"] is None

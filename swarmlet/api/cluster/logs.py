@@ -20,7 +20,6 @@ from operator import itemgetter
 import trio
 
 from swarmlet.api.cluster.logmerge import Merge, Source
-from swarmlet.api.cluster.logtail import LogTails
 from swarmlet.api.cluster.lookup import find_row, find_service
 from swarmlet.api.cluster.nodelogs import NodeLogs
 from swarmlet.api.containers.logagents import chunks_for
@@ -170,7 +169,6 @@ class ServiceLogs:
         self._merge = Merge(patience=ORDER_SECONDS if options.follow else float("inf"))
         self._asked: set[TaskId] = set()
         self._crowds: Counter[NodeId] = Counter()  # of the tasks that are asked for at once
-        self._last_words = LogTails(call.node)
         self._terminal = False
         self._began = time.time()
         self._places = _parse_places(call.request.query)
@@ -358,9 +356,6 @@ class ServiceLogs:
         if task is None or source.id != task.id:
             return
         kept_of, names = view.status_of(task), names_of(view.state, task)
-        # Nodes that can run companions also keep the containers that have ended.
-        if task.outcome is None and len(names) == 1 and self._call.node.control is None:
-            kept_of = await self._last_words.find(task) or kept_of
         # A task that failed by one of its init containers has the last lines of that one.
         speaker = next((n for n in names if kept_of.error.startswith(f"container {n}: ")), "")
         if source.name != speaker:

@@ -17,7 +17,6 @@ from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.mountchecks import check_mounts
 from swarmlet.api.cluster.redaction import mask_service
 from swarmlet.api.cluster.volumes import write_bindings
-from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.service import (
     discarded_of_service,
     read_service_spec,
@@ -191,7 +190,7 @@ async def inspect_service(call: Call) -> Answer:
     )
     if call.request.is_of_docker_cli and began_no_run(service):
         document["UpdateStatus"] = completed_update(service)
-    return json_response(firstrelease.filled_for(call.request, document, firstrelease.SERVICE))
+    return json_response(document)
 
 
 async def update_service(call: Call) -> Sequence[str]:

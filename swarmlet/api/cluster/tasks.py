@@ -12,7 +12,6 @@ import trio
 from swarmlet.api.cluster.lookup import find_node, find_row, find_service
 from swarmlet.api.cluster.redaction import mask_template
 from swarmlet.api.cluster.taskhistory import Row, in_places_of, recent, rows_of
-from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.network import write_network_brief
 from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.convert.task import desired_of, in_brief, state_name, task_name, write_task
@@ -164,7 +163,7 @@ async def inspect_task(call: Call) -> Answer:
     view = call.view
     row = find_row(view, call.params["id"], masked=call.masked)
     document = _Writer(view, [row.task], masked=call.masked).write(row)
-    return json_response(firstrelease.filled_for(call.request, document, firstrelease.TASK))
+    return json_response(document)
 
 
 class _Writer:

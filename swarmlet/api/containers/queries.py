@@ -27,7 +27,6 @@ from swarmlet.api.containers.lookup import (
     keyed_ids,
 )
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.containers import (
     Around,
     health_of,
@@ -221,8 +220,7 @@ async def write_found(call: Call, found: Found) -> dict[str, Any]:
                 endpoint["Aliases"] = list(dict.fromkeys((*(endpoint["Aliases"] or ()), *own)))
     if call.request.query.flag("size"):
         document |= (await sizes_of(node, [found]))[found.id]
-    fillings = firstrelease.TASK_CONTAINER if found.task else firstrelease.CONTAINER
-    return firstrelease.filled_for(call.request, document, fillings)
+    return document
 
 
 def _layers_of(found: Found, folder: str) -> tuple[tuple[str, ...], str]:

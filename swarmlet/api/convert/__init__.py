@@ -12,7 +12,6 @@ One file for each thing that has a form in Docker's API
     containers.py   every container of this node, as `docker ps` and `docker inspect` show it
     stats.py        what a container uses
     localnetwork.py  networks of this host
-    firstrelease.py        what the command line of 0.1.0 needs in place of null
 
 What always holds
     - Fields are read by name with swarmlet/fields: in our own documents what was not taken is

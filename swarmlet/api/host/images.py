@@ -15,7 +15,6 @@ import trio
 
 from swarmlet.api.backend import LocalNode, write_shared
 from swarmlet.api.containers.lookup import Found, users_of_images
-from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.images import (
     CONTAINER_FIELDS,
     NAMELESS,
@@ -309,7 +308,7 @@ async def inspect_image(call: Call) -> Answer:
     is_old_compose = call.request.headers.get("user-agent", "").startswith("docker-compose/1.")
     if is_old_compose or call.request.is_before(1, 45):
         document |= {"Container": "", "ContainerConfig": document["Config"]}
-    return json_response(firstrelease.filled_for(call.request, document, firstrelease.IMAGE))
+    return json_response(document)
 
 
 def _find_image(call: Call) -> ImageRecord:

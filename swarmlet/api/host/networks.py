@@ -17,7 +17,6 @@ from typing import Any
 from swarmlet.api.backend import LocalNode, LocalState
 from swarmlet.api.containers.lookup import connected_containers, find_container
 from swarmlet.api.containers.recreate import forget_given_macs
-from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.containers import mac_on_bridge
 from swarmlet.api.convert.create import read_endpoint
 from swarmlet.api.convert.localnetwork import (
@@ -185,7 +184,6 @@ async def inspect_network(call: Call) -> Answer:
     if call.request.peer is None:
         await _look_around(call.node)
         if scope != "swarm" and (document := await _inspect_local(call.node, name)) is not None:
-            document = firstrelease.filled_for(call.request, document, firstrelease.NETWORK)
             return json_response(document)
         if scope == "local" or call.node.status.state is LocalState.INACTIVE:
             raise NotFound("network", name)

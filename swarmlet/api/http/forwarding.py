@@ -59,8 +59,6 @@ NODE_ANSWER_SECONDS = 3600.0
 #: For a slow process on another node to read what its client has left behind.
 LEFT_INPUT_SECONDS = 60.0
 UNCLEAR = "the change may have been made or not; look, and repeat it if it is not there"
-#: Nodes of the first release refuse a newer version of the API. What came later is in every answer.
-VERSION_BETWEEN_NODES = (1, 50)
 
 
 async def forward(
@@ -111,7 +109,7 @@ async def forward(
             await trio.sleep(RETRY_PAUSE)
             continue
         try:
-            ask = partial(_ask, request, node, upstream, _for_any_node(request, target), patience)
+            ask = partial(_ask, request, node, upstream, target or request.target, patience)
             head = await (_while_it_leads(node, ask) if to is None and repeatable else ask())
             if to is None and head.status == Unavailable.status and not refused:
                 # The wait for this leader may have used the time up, and now it hands over.
@@ -203,14 +201,6 @@ def _only_looks(request: Request) -> bool:
     return request.method in ("GET", "HEAD")
 
 
-def _for_any_node(request: Request, target: str | None) -> str:
-    """Return what to ask for, in a version of the API that nodes of every release take."""
-    target = target or request.target
-    if request.version <= VERSION_BETWEEN_NODES:
-        return target
-    return "/v{}.{}".format(*VERSION_BETWEEN_NODES) + target[target.index("/", 1) :]
-
-
 async def _ask(
     request: Request, node: LocalNode, upstream: Upstream, target: str, patience: float
 ) -> Head:
@@ -218,9 +208,6 @@ async def _ask(
         *end_to_end(tuple(request.headers.items())),
         (FORWARDED, str(node.status.node_id)),
     )
-    if request.version > VERSION_BETWEEN_NODES and "user-agent" not in request.headers:
-        # In the lowered version it would be taken for the command line of the first release.
-        headers += (("user-agent", "unnamed"),)
     try:
         with trio.fail_after(patience) as scope:
             return await upstream.request(
