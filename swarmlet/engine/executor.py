@@ -1,8 +1,7 @@
 """The executor creates, starts, stops, updates and removes the runs of all containers of a host.
 
 It is the mechanism, and has no policy: when a container starts again is decided by monitor.py for
-those of `run`, builds and pods, and by the task controller for tasks and their sidecars. Nothing
-else asks the runtime for these steps.
+those of `run`, builds and pods, and by the task controller for tasks and their sidecars.
 """
 
 from __future__ import annotations

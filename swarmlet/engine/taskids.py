@@ -49,6 +49,12 @@ def dotted(container: str) -> str:
     return container
 
 
+def undotted(reference: str) -> str:
+    """The other way round: users may name a task's container as TASK.ATTEMPT."""
+    task, _, number = reference.partition(".")
+    return container_id(task, int(number)) if is_number(number) else reference
+
+
 def companion_id(container: str, name: str, life: int) -> str:
     """The id of a companion of *container*, which is started for the *life*-th time."""
     return with_key(f"{dotted(container)}.{name}.{life}")

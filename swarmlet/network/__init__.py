@@ -3,6 +3,7 @@
 controller.py   one loop that applies the topology; containers wait here for their sandbox
 needs.py        what the assignment and the local containers need, which topology.py,
                 discovery.py, lans.py and local.py turn into an overlay.Topology
+assigned.py     what the engine must know of the assignment, as plain values
 encryption.py   WireGuard for encrypted networks, with the keys of tunnelkeys.py
 nattunnel.py    the tunnel to nodes behind NAT, which natpeers.py chooses
 pathmtu.py      the largest packet that reaches each node

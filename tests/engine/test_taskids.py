@@ -23,7 +23,7 @@ def test_every_form_gives_back_its_task_and_attempt(task, attempt):
         found = taskids.task_of(id_), taskids.attempt_of(id_), taskids.companion_of(id_)
         assert found == (task, attempt, name)
     assert own.startswith(task)
-    assert taskids.dotted(own) == old
+    assert (taskids.dotted(own), taskids.undotted(old)) == (old, own)
 
 
 @given(HEX_TASKS, ATTEMPTS)

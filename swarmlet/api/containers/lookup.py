@@ -18,7 +18,7 @@ from swarmlet.engine.records import (
     PublishedPort,
     event_attributes,
 )
-from swarmlet.engine.taskids import attempt_of, companion_of, task_of, with_key
+from swarmlet.engine.taskids import attempt_of, companion_of, task_of, undotted, with_key
 from swarmlet.engine.tasks import PHASES, AnyContainer, task_name_of
 from swarmlet.images.reference import Digest
 from swarmlet.manager.errors import Ambiguous
@@ -180,7 +180,7 @@ def find_container(node: LocalNode, reference: str) -> Found:
     """Find it by id, name, a task's place, or the beginning of the id. Raises NoSuch, Ambiguous."""
     if (container := node.standalone.containers.get(reference)) is not None:
         return _by_hand(node, container)
-    state = node.supervisor.state_of(reference)
+    state = node.supervisor.state_of(reference) or node.supervisor.state_of(undotted(reference))
     if state is not None and node.standalone.tasks.has(state):
         return _task_of(node, state)
     name = reference.removeprefix("/")
