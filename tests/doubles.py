@@ -116,7 +116,7 @@ class Runtime:
             raise NoSuchContainer(id_, "it is gone")
         await self.ends[id_].wait()
 
-    async def stop(self, id_: str, *, grace: float | None = None) -> None:
+    async def stop(self, id_: str, signal: str | None = None, grace: float | None = None) -> None:
         await trio.lowlevel.checkpoint()
         if id_ not in self.containers:
             raise NoSuchContainer(id_, "it is gone")

@@ -36,11 +36,9 @@ from swarmlet.cluster.session import (
 from swarmlet.engine.executor import Executor
 from swarmlet.engine.host import is_booting
 from swarmlet.engine.overrides import Overrides
-from swarmlet.engine.volumes.store import Volumes
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
 from swarmlet.network.controller import HostNetwork
-from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.transport import FrameStream, Peer
 from swarmlet.util.boundary import Boundary
 
@@ -56,11 +54,10 @@ class Agent:
         *,
         node: NodeId,
         node_name: str,
-        volumes: Volumes,
+        executor: Executor,
         amendments: Overrides,
         network: HostNetwork,
         journal: Journal,
-        supervisor: Supervisor,
         images: ImageStore,
         address: Callable[[], str],
         facts: Callable[[], NodeFacts],
@@ -79,6 +76,7 @@ class Agent:
         """*other_managers* are tried beside those that the assignment names; *assigned* is called
         with each assignment, the stored one included; *welcomed* when a session opens, *hear_time*
         with what time it is by the leader. Networks have *underlay*, or else *address*."""
+        supervisor = executor.supervisor
         self._node = node
         self._image_store = images
         self._assigned = assigned
@@ -97,7 +95,7 @@ class Agent:
         self.network = network
         self._underlay = underlay or address
         self.worker = Worker(
-            executor=Executor(supervisor, volumes),
+            executor=executor,
             images=self.images,
             network=self.network,
             place=Place(node, node_name, os.uname().machine, address),
@@ -125,7 +123,7 @@ class Agent:
             hear_time=hear_time,
             boundary=boundary,
         )
-        self._replicas: Replicas = Replicas(node, journal, volumes, self.link.poke)
+        self._replicas: Replicas = Replicas(node, journal, executor.volumes, self.link.poke)
 
     @property
     def assignment(self) -> Assignment:

@@ -278,7 +278,7 @@ class Daemon:
                 boundary=self.boundary,
                 images=self.images,
                 supervisor=self.supervisor,
-                volumes=self.standalone.volumes,
+                executor=self.standalone.executor,
                 amendments=self.standalone.amendments,
                 network=self.network,
                 respond=self._respond,

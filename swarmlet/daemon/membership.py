@@ -42,8 +42,8 @@ from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import discard_superseded_log
 from swarmlet.daemon.removal import removed_text
 from swarmlet.daemon.taskcontainers import TaskContainers
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.overrides import Overrides
-from swarmlet.engine.volumes.store import Volumes
 from swarmlet.http.serving import Respond
 from swarmlet.identity import (
     Credentials,
@@ -109,7 +109,7 @@ class MembershipController:
         boundary: Boundary,
         images: ImageStore,
         supervisor: Supervisor,
-        volumes: Volumes,
+        executor: Executor,
         amendments: Overrides,
         network: HostNetwork,
         respond: Respond,
@@ -122,7 +122,7 @@ class MembershipController:
         self._boundary = boundary
         self._images = images
         self._supervisor = supervisor
-        self._volumes = volumes
+        self._executor = executor
         self._amendments = amendments
         self._network = network
         self._respond = respond
@@ -193,7 +193,7 @@ class MembershipController:
             credentials=credentials,
             supervisor=self._supervisor,
             images=self._images,
-            volumes=self._volumes,
+            executor=self._executor,
             amendments=self._amendments,
             network=self._network,
             boundary=self._boundary,

@@ -36,8 +36,8 @@ from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import run_once_there_is_room, see_to_log
 from swarmlet.daemon.roots import RootFollower
 from swarmlet.daemon.splitbrain import SplitBrainDetector, ask_epoch, is_promoted_again
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.overrides import Overrides
-from swarmlet.engine.volumes.store import Volumes
 from swarmlet.http.connections import Clients
 from swarmlet.http.exchange import Peer as ApiPeer
 from swarmlet.http.listeners import serve_peer
@@ -116,7 +116,7 @@ class Node:
         credentials: Credentials,
         supervisor: Supervisor,
         images: ImageStore,
-        volumes: Volumes,
+        executor: Executor,
         amendments: Overrides,
         network: HostNetwork,
         boundary: Boundary,
@@ -196,11 +196,10 @@ class Node:
         self.agent = Agent(
             node=self.id,
             node_name=settings.host_name,
-            volumes=volumes,
+            executor=executor,
             amendments=amendments,
             network=network,
             journal=self.journal,
-            supervisor=supervisor,
             images=images,
             address=lambda: self.address,
             underlay=lambda: self._membership.underlay(self.address),

@@ -19,6 +19,7 @@ from swarmlet.agent import agent
 from swarmlet.agent.agent import UNTOLD_PATIENCE, Agent
 from swarmlet.agent.journal import Journal
 from swarmlet.cluster.session import Assign, Item
+from swarmlet.engine.executor import Executor
 from swarmlet.model import NodeId, TaskId
 from swarmlet.network import controller
 from swarmlet.network.controller import HostNetwork
@@ -81,12 +82,15 @@ async def started(folder: Path, patch: pytest.MonkeyPatch) -> AsyncIterator[Star
     patch.setattr(own.surroundings, "run", trio.sleep_forever)
     unused = "facts connect dial_sync distance reach assigned welcomed hear_time"
     parts: dict[str, Any] = {name: Mock() for name in unused.split()}
-    parts |= {"supervisor": host.runtime, "images": Mock(changed=Notifier()), "amendments": None}
+    parts |= {
+        "executor": Executor(host.runtime, host.volumes),
+        "images": Mock(changed=Notifier()),
+        "amendments": None,
+    }
     with closing(Journal(folder / "agent.db", Plain())) as journal:
         made = Agent(
             node=NodeId("n1"),
             node_name="n1",
-            volumes=host.volumes,
             network=own,
             journal=journal,
             address=lambda: "10.0.0.1",

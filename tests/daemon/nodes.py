@@ -11,6 +11,7 @@ from swarmlet.api.backend import InitRequest
 from swarmlet.daemon.config import GATEWAY_SUBNET, Settings
 from swarmlet.daemon.founding import found_cluster
 from swarmlet.daemon.node import Node
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.identity import Vault
 from tests.manager.leading import NO_FILES
@@ -30,7 +31,10 @@ async def founder(folder: Path, advertise: str = "127.0.0.1", listen: str = "") 
         credentials=credentials,
         supervisor=Mock(run_dir=folder, table=Mock(boot_id="boot")),
         images=Mock(),
-        volumes=Volumes(settings.state_dir / "volumes"),
+        executor=Executor(
+            Mock(run_dir=folder, table=Mock(boot_id="boot")),
+            Volumes(settings.state_dir / "volumes"),
+        ),
         amendments=Mock(),
         network=network,
         boundary=NO_FILES,
