@@ -19,6 +19,7 @@ From a task to its containers
     sidecars.py      the init containers and sidecars of a task
     readiness.py     when a task may be sent connections, with readyports.py
     exited.py        what is kept of containers that have exited
+    details.py       describes a task's containers to the engine, for `ps` and `inspect`
     validation.py    tries a new service's spec, so that what no node could run is refused at once
 
 After a reboot the worker begins from the journal, and asks no manager. After a restart of the

@@ -15,6 +15,7 @@ from dataclasses import replace
 import trio
 
 from swarmlet.agent.bindings import Replicas
+from swarmlet.agent.details import containers_of
 from swarmlet.agent.exited import by_task
 from swarmlet.agent.images import Images, keep_copies
 from swarmlet.agent.journal import Journal
@@ -35,7 +36,10 @@ from swarmlet.cluster.session import (
 )
 from swarmlet.engine.executor import Executor
 from swarmlet.engine.host import is_booting
+from swarmlet.engine.notes import Cause
 from swarmlet.engine.overrides import Overrides
+from swarmlet.engine.taskids import task_of
+from swarmlet.engine.tasks import TaskDetails
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
 from swarmlet.network.controller import HostNetwork
@@ -257,6 +261,17 @@ class Agent:
 
     def find_network(self, id_: str) -> NetworkView | None:
         return self.assignment.find(Kind.NETWORK, id_, NetworkView)
+
+    def describe(self, container: str) -> TaskDetails | None:
+        """What the engine shows of a task's *container*; None if it is not known here."""
+        task = self.worker.tasks.get(task_of(container))
+        known = containers_of(task, self.find_network) if task is not None else ()
+        return next((one for one in known if one.container == container), None)
+
+    def note_end_by_hand(self, container: str) -> None:
+        """A user ends *container*, which does not count as a failure of its task."""
+        if (task := self.worker.tasks.get(task_of(container))) is not None:
+            task.causes.setdefault(container, Cause(by_hand=True))
 
     def cluster(self) -> ClusterView | None:
         return next(self.assignment.all(Kind.CLUSTER, ClusterView), None)

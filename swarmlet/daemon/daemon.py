@@ -379,11 +379,11 @@ class Daemon:
         return {Digest(digest) for digest in needed.union(self.standalone.images_in_use) if digest}
 
     def task_container(self, container: str) -> TaskDetails | None:
-        return self._belonging.containers.find(container) if self._belonging is not None else None
+        return self.node.agent.describe(container) if self.node is not None else None
 
     def note_end_by_hand(self, container: str) -> None:
-        if self._belonging is not None:
-            self._belonging.containers.note_end_by_hand(container)
+        if self.node is not None:
+            self.node.agent.note_end_by_hand(container)
 
     @property
     def gossip_state(self) -> GossipState:

@@ -41,7 +41,6 @@ from swarmlet.daemon.node import Node
 from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import discard_superseded_log
 from swarmlet.daemon.removal import removed_text
-from swarmlet.daemon.taskcontainers import TaskContainers
 from swarmlet.engine.executor import Executor
 from swarmlet.engine.overrides import Overrides
 from swarmlet.http.serving import Respond
@@ -117,7 +116,6 @@ class MembershipController:
         begun: Callable[[Node, trio.Event], None],
     ) -> None:
         self.node: Node | None = None
-        self.containers = TaskContainers(lambda: self.node.agent if self.node else None)
         self._settings = settings
         self._boundary = boundary
         self._images = images

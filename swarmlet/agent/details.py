@@ -1,15 +1,13 @@
-"""The containers of a task, as the API shows them: those that ended, and the one that it has."""
+"""Describes the containers of a task to the engine, for `ps` and `inspect`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from swarmlet.agent.agent import Agent
 from swarmlet.agent.task import LocalTask
 from swarmlet.agent.taskconfig import part_of
 from swarmlet.cluster.session import NetworkView, TaskAssignment
-from swarmlet.engine.notes import Cause
 from swarmlet.engine.records import (
     DEFAULT_NETWORK,
     Attachment,
@@ -18,38 +16,18 @@ from swarmlet.engine.records import (
     PublishedPort,
 )
 from swarmlet.engine.spec import limits_of
-from swarmlet.engine.taskids import TASK_NAME, task_of
+from swarmlet.engine.taskids import TASK_NAME
 from swarmlet.engine.tasks import TaskDetails
-from swarmlet.model import HOST_NETWORK, Endpoint, TaskId
+from swarmlet.model import HOST_NETWORK, Endpoint
 from swarmlet.model.identifiers import row_id
 from swarmlet.model.subnets import length_of
 from swarmlet.network.discovery import ip, ipv6_of
 
 
-class TaskContainers:
-    """Those of all tasks here. *agent* gives None while no node runs."""
-
-    def __init__(self, agent: Callable[[], Agent | None]) -> None:
-        self._agent = agent
-
-    def find(self, container: str) -> TaskDetails | None:
-        agent, entry = self._agent(), self._entry_of(container)
-        found = containers_of(entry, agent.find_network) if agent and entry else ()
-        return next((known for _, known in found if known.container == container), None)
-
-    def note_end_by_hand(self, container: str) -> None:
-        if (entry := self._entry_of(container)) is not None:
-            entry.causes.setdefault(container, Cause(by_hand=True))
-
-    def _entry_of(self, container: str) -> LocalTask | None:
-        agent = self._agent()
-        return agent.worker.tasks.get(task_of(container)) if agent is not None else None
-
-
 def containers_of(
     entry: LocalTask, find_network: Callable[[str], NetworkView | None]
-) -> Iterator[tuple[TaskId, TaskDetails]]:
-    """Return each container by the id of its row."""
+) -> Iterator[TaskDetails]:
+    """Yield its present container, its sidecars, and those that have exited."""
     task, made_from = entry.task, entry.config
     if task is None or made_from is None:
         return
@@ -59,32 +37,26 @@ def containers_of(
     for end in entry.ends:
         row = row_id(end.container)
         name = f"{own_name.removesuffix(entry.id)}{row}"
-        yield (
-            row,
-            TaskDetails(container=end.container, name=name, config=config, is_log_only=True),
-        )
+        yield TaskDetails(container=end.container, name=name, config=config, is_log_only=True)
     yield from _companions_of(entry, task, find_network)
     if not entry.container:
         return
-    yield (
-        entry.id,
-        TaskDetails(
-            container=entry.container,
-            name=own_name,
-            config=_as_it_is_now(config, task, find_network),
-            health=entry.health,
-            restarts=entry.progress.attempt,
-            is_log_only=entry.is_log_only,
-            ports=tuple(
-                PublishedPort(
-                    target=port.target,
-                    protocol=str(port.protocol),
-                    address=port.ip,
-                    port=port.published,
-                )
-                for port in task.ports
-                if task.template.network_mode != HOST_NETWORK
-            ),
+    yield TaskDetails(
+        container=entry.container,
+        name=own_name,
+        config=_as_it_is_now(config, task, find_network),
+        health=entry.health,
+        restarts=entry.progress.attempt,
+        is_log_only=entry.is_log_only,
+        ports=tuple(
+            PublishedPort(
+                target=port.target,
+                protocol=str(port.protocol),
+                address=port.ip,
+                port=port.published,
+            )
+            for port in task.ports
+            if task.template.network_mode != HOST_NETWORK
         ),
     )
 
@@ -107,7 +79,7 @@ def _as_assigned(config: ContainerConfig, task: TaskAssignment) -> ContainerConf
 
 def _companions_of(
     entry: LocalTask, task: TaskAssignment, find_network: Callable[[str], NetworkView | None]
-) -> Iterator[tuple[TaskId, TaskDetails]]:
+) -> Iterator[TaskDetails]:
     for companion in task.template.companions:
         part = entry.parts.get(companion.name)
         if part is None or part.config is None:
@@ -119,17 +91,14 @@ def _companions_of(
         for older in part.made:
             if older != part.container:
                 ended = TaskDetails(container=older, name=name, config=made_from, is_log_only=True)
-                yield row_id(older), ended
-        yield (
-            row_id(part.container),
-            TaskDetails(
-                container=part.container,
-                name=name,
-                config=config,
-                health=part.health,
-                restarts=part.restarts,
-                is_log_only=entry.is_log_only,
-            ),
+                yield ended
+        yield TaskDetails(
+            container=part.container,
+            name=name,
+            config=config,
+            health=part.health,
+            restarts=part.restarts,
+            is_log_only=entry.is_log_only,
         )
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from swarmlet.agent.details import containers_of
 from swarmlet.agent.task import LocalTask, Part
 from swarmlet.cluster.session import TaskAssignment
-from swarmlet.daemon.taskcontainers import containers_of
 from swarmlet.engine.records import ContainerConfig
 from swarmlet.engine.taskids import TASK_NAME, companion_id
 from swarmlet.model import (
@@ -41,12 +41,12 @@ def test_a_task_keeps_its_name_while_it_stops_after_its_service_was_removed() ->
         config=ContainerConfig(image="", labels={TASK_NAME: TASK.name}),
         ends=(End(attempt=0, at=0.0, container=f"{TASK.id}.0"),),
     )
-    names = [one.name for _, one in containers_of(entry, lambda _: None)]
+    names = [one.name for one in containers_of(entry, lambda _: None)]
     assert names[-1] == f"web.1.{TASK.id}"
     assert len(names) == 2
     # The leader says so: the service, and its name with it, is gone.
     entry.task = replace(TASK, service_name=TASK.service, desired=Desired.SHUTDOWN)
-    assert [one.name for _, one in containers_of(entry, lambda _: None)] == names
+    assert [one.name for one in containers_of(entry, lambda _: None)] == names
 
 
 def test_an_older_container_of_a_companion_has_its_image() -> None:
@@ -55,7 +55,7 @@ def test_an_older_container_of_a_companion_has_its_image() -> None:
     made = [companion_id(f"{TASK.id}.0", "side", life) for life in range(2)]
     config = ContainerConfig(image="")
     entry = LocalTask(TASK.id, task, config=config, parts={"side": Part(made[1], made, config)})
-    images = {one.container: one.config.image for _, one in containers_of(entry, lambda _: None)}
+    images = {one.container: one.config.image for one in containers_of(entry, lambda _: None)}
     assert images == dict.fromkeys(made, "proxy")
 
 
@@ -63,7 +63,7 @@ def test_a_task_that_has_left_its_networks_is_not_shown_on_the_default_bridge() 
     def networks_of(*asked: NetworkAttachment) -> list[str]:
         task = replace(TASK, template=replace(TASK.template, networks=asked))
         entry = LocalTask(TASK.id, task, container=f"{TASK.id}.0", config=ContainerConfig(image=""))
-        ((_, shown),) = containers_of(entry, lambda _: None)
+        (shown,) = containers_of(entry, lambda _: None)
         return [attachment.name for attachment in shown.config.attachments]
 
     assert networks_of() == ["bridge"]
