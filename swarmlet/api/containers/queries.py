@@ -50,7 +50,7 @@ from swarmlet.docker.multiplexing import content_type
 from swarmlet.engine.errors import NoSuch
 from swarmlet.engine.networks.ports import parse_exposed
 from swarmlet.engine.records import BUILT_IN_IDS, Attachment
-from swarmlet.engine.taskids import TASK_ID, attempt_of, companion_of, is_by_key, with_key
+from swarmlet.engine.taskids import TASK_ID, attempt_of, companion_of, is_by_key, undotted, with_key
 from swarmlet.http.exchange import (
     Answer,
     ApiError,
@@ -123,7 +123,7 @@ async def list_containers(call: Call) -> Answer:
     if "id" in filters:
         keyed = keyed_ids(node) if wants_all else {}
         # As with Docker an empty id is nobody's: `rm -f $(ps -qf id=$UNSET)` must not take all.
-        ids = tuple(filter(None, filters["id"]))
+        ids = tuple(form for one in filter(None, filters["id"]) for form in (one, undotted(one)))
         containers = [
             c for c in containers if c.id.startswith(ids) or keyed.get(c.id, "").startswith(ids)
         ]
