@@ -150,7 +150,7 @@ def _call(command: int, layout: str, *values: int | bytes) -> int:
 def _bpf(command: int, attributes: ctypes.Array[ctypes.c_char]) -> int:
     number = SYS_BPF.get(os.uname().machine)
     if number is None or ctypes.sizeof(ctypes.c_void_p) != 8:
-        raise OSError(errno.ENOSYS, "bpf: not known on this processor")
+        raise OSError(errno.ENOSYS, "bpf: not known on this CPU architecture")
     result: int = _libc.syscall(number, command, attributes, ATTRIBUTES_BYTES)
     if result < 0:
         code = ctypes.get_errno()

@@ -372,7 +372,7 @@ class Attachment:
         check_interface(self.interface)
         check_settings(self.settings)
         if self.has_ipv6 and disables_ipv6(self.settings):
-            raise ValueError("disable_ipv6 is set for an interface that has an address of IPv6")
+            raise ValueError("disable_ipv6 is set for an interface that has an IPv6 address")
 
     @property
     def addresses(self) -> Mapping[int, IPAddress]:

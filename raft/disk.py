@@ -110,7 +110,7 @@ def create(directory: DurableDir, name: str, content: Iterable[bytes]) -> None:
 def _no_room(exc: OSError, what: str) -> OSError:
     """Return DiskFull if that is what *exc* means, else *exc* itself."""
     if exc.errno in NO_SPACE_ERRNOS:
-        return DiskFull(exc.errno, f"no room on the disk for {what}")
+        return DiskFull(exc.errno, f"no space on the disk for {what}")
     return exc
 
 

@@ -41,7 +41,7 @@ VARIABLE = {
     r"\b\d{4}-\d\d-\d\d\b": "DATE",
     r"\b([a-z0-9]{64}|[a-z0-9]{25,26}|[a-z0-9]{12})\b": "ID",
     r"(\b\d+|Less than a|About an?) (second|minute)s? ago": "TIME",
-    r"\b\d+ (?=held|ways)": "COUNT ",
+    r"\b\d+ (?=held|paths)": "COUNT ",
     r"/load \d+\.\d+": "/load READING",
     r"\bh[1-3]\b": "NODE",
 }

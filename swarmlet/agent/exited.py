@@ -134,7 +134,7 @@ class Keeper:
         for container in surplus(self._kept(), free):
             try:
                 await self._supervisor.keep_log(container)
-                logger.info("files of an ended container removed for room id=%s", container)
+                logger.info("files of an ended container removed to free space id=%s", container)
             except (RuntimeFailure, OSError) as exc:
                 if self._supervisor.state_of(container):  # else it was removed meanwhile
                     logger.warning("files not removed id=%s reason=%s", container, exc)

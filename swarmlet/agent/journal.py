@@ -382,5 +382,5 @@ class _Transaction:
     def _refuse(error: sqlite3.OperationalError) -> None:
         """Raise JournalRefused if it is the disk that fails; else *error* itself."""
         if error.sqlite_errorcode & 0xFF in _REFUSALS:
-            raise JournalRefused(f"{error}: make room on the state folder's disk") from error
+            raise JournalRefused(f"{error}: free space on the state directory's disk") from error
         raise error

@@ -63,7 +63,7 @@ class ReadyPorts:
         if ports := sorted(self.published.difference(listening)):
             return f"nothing listens on port {', '.join(map(str, ports))}"
         if ports := sorted(self.published.intersection(ipv6_only)):
-            return f"nothing listens by IPv4 on port {', '.join(map(str, ports))}"
+            return f"nothing listens over IPv4 on port {', '.join(map(str, ports))}"
         if not self.awaited and len(listening) < self.usual:
             return "it listens on fewer ports than the service's other tasks"
         return ""

@@ -238,7 +238,7 @@ class Sidecars:
             await work()
         except* Exception as failures:
             reason = self._why(entry.key, failures)
-            logger.warning("companion failed task=%s name=%s reason=%s", entry.id, name, reason)
+            logger.warning("sidecar failed task=%s name=%s reason=%s", entry.id, name, reason)
             self._complain(entry, name, reason)
         return not reason
 
@@ -296,7 +296,7 @@ class Sidecars:
 
     async def _start(self, entry: LocalTask, task: TaskAssignment, companion: Sidecar) -> None:
         own = self._supervisor.state_of(entry.container)
-        assert own is not None, "companions are made after the task's own container"
+        assert own is not None, "sidecars are created after the task's own container"
         part = entry.parts.setdefault(companion.name, Part())
         states = self._of(entry, companion.name)
         # Of a job whose own container was faster there is nothing left to share but the network.

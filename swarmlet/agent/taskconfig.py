@@ -341,7 +341,7 @@ def _usable(mount: Mount) -> MountPoint:
     if mount.type is MountType.VOLUME:
         if not _VOLUME.fullmatch(mount.source):
             text = f"mount source: {mount.source[:60]!r} is not a name for a volume"
-            raise UnusableTemplate(f"{text}; a folder of the host is mounted with type=bind")
+            raise UnusableTemplate(f"{text}; a directory of the host is mounted with type=bind")
         check_driver(mount.driver, "volume-driver")
         read_options(mount.driver_options)
     return replace(point_of(mount), target=plain_path(mount.target))

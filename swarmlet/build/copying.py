@@ -257,7 +257,7 @@ def _walk(
         yield below, folder, name, found
         if is_folder:
             if depth >= DEPTH_MAX:
-                raise BuildError(f"{below}: folders are nested deeper than {DEPTH_MAX}")
+                raise BuildError(f"{below}: directories are nested deeper than {DEPTH_MAX}")
             inner = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
             try:
                 yield from _walk(inner, below, ignored, depth + 1)
@@ -390,7 +390,7 @@ class Copier:
                 self._copy(source, name, found, target, name, path)
                 continue
             if inner.count("/") >= DEPTH_MAX:
-                raise BuildError(f"{inner}: folders are nested deeper than {DEPTH_MAX}")
+                raise BuildError(f"{inner}: directories are nested deeper than {DEPTH_MAX}")
             is_link = not self._make_folder(target, name, path)
             folder = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=source)
             try:
@@ -408,7 +408,7 @@ class Copier:
             os.mkdir(name, 0o700, dir_fd=target)
         except FileExistsError:
             if not _is_folder(self._root, path):
-                raise BuildError(f"cannot copy a folder to {path}, which is a file") from None
+                raise BuildError(f"cannot copy a directory to {path}, which is a file") from None
             return stat.S_ISDIR(os.stat(name, dir_fd=target, follow_symlinks=False).st_mode)
         return True
 
@@ -432,7 +432,7 @@ class Copier:
             try:
                 os.unlink(name, dir_fd=target)
             except IsADirectoryError:
-                raise BuildError(f"cannot copy a file to {path}, which is a folder") from None
+                raise BuildError(f"cannot copy a file to {path}, which is a directory") from None
             make()
         if found.st_nlink > 1:
             self._links.setdefault(key, path)
@@ -541,7 +541,7 @@ def make_owned(root: int, path: str, owner: tuple[int, int] | None) -> list[str]
             if failure.errno not in (errno.EEXIST, errno.ENOTDIR, errno.ELOOP):
                 raise
             what = "a loop of links" if failure.errno == errno.ELOOP else "a file"
-            raise BuildError(f"{missing[0]} cannot be a folder: {what} is in the way") from None
+            raise BuildError(f"{missing[0]} cannot be a directory: {what} is in the way") from None
     for made in missing:
         try:
             with opened_in(root, made, READ_DIRECTORY) as folder:
@@ -550,7 +550,7 @@ def make_owned(root: int, path: str, owner: tuple[int, int] | None) -> list[str]
                 os.fchown(folder, *(owner or (0, found.st_gid if setgid else 0)))
                 os.fchmod(folder, 0o755 | setgid)  # mkdir heeds the umask
         except FileNotFoundError, NotADirectoryError:
-            raise BuildError(f"{made} cannot be a folder: a file is in the way") from None
+            raise BuildError(f"{made} cannot be a directory: a file is in the way") from None
     return missing
 
 

@@ -123,7 +123,7 @@ def clone(link: str, folder: Path, *, keeps_git: bool = False, checksum: str = "
         shutil.rmtree(work / ".git")
     source = (work / wanted.inner).resolve()
     if not source.is_dir() or not source.is_relative_to(work.resolve()):
-        raise BuildError(f"{link}: the repository has no folder {wanted.inner}")
+        raise BuildError(f"{link}: the repository has no directory {wanted.inner}")
     with suppress(FileNotFoundError):
         folder.rmdir()
     source.rename(folder)

@@ -232,7 +232,7 @@ def open_archive(path: str, folder: str) -> None:
 def copy_context(source: str, folder: str) -> None:
     """Copy a folder of the host's, without what its .dockerignore leaves out."""
     if not os.path.isdir(source):
-        raise BuildError(f"the build context {source} is not a folder")
+        raise BuildError(f"the build context {source} is not a directory")
 
     def copy_all(root: int) -> None:
         exclude = tuple(read_patterns(_read(root, IGNORE_FILE) or b""))

@@ -69,7 +69,7 @@ def find_hints(dockerfile: Dockerfile) -> list[Hint]:
             has_folder, said = False, set()
         if one.word == "WORKDIR":
             if not has_folder and not one.rest.startswith(("/", "$", '"', "'")):
-                text = f"{one.rest} is below a folder that only the base image knows"
+                text = f"{one.rest} is below a directory that only the base image knows"
                 hints.append(("WorkdirRelativePath", text))
             has_folder = True
         if one.word in ("CMD", "ENTRYPOINT", "HEALTHCHECK"):

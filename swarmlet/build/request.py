@@ -90,7 +90,7 @@ def read_cache_place(options: Mapping[str, str], *, writes: bool) -> CachePlace:
     )
     if kind == "local":
         if not folder:
-            raise BuildError(f"{text}: it needs {'dest' if writes else 'src'}=FOLDER")
+            raise BuildError(f"{text}: it needs {'dest' if writes else 'src'}=DIRECTORY")
         return replace(place, folder=folder)
     if kind == "registry":
         if not options.get("ref"):

@@ -75,7 +75,7 @@ def kinds_of(conditions: Iterable[str]) -> frozenset[str]:
 FOLDER = "build"
 WHAT = {
     STEPS: "steps of builds",
-    CACHES: "folders of --mount=type=cache",
+    CACHES: "directories of --mount=type=cache",
     CONTEXTS: "contexts of builds",
 }
 

@@ -120,7 +120,7 @@ def _reason_of(exc: Exception) -> str:
         try:
             os.getcwd()
         except FileNotFoundError:
-            return "the current folder has been removed; change to another"
+            return "the current directory has been removed; change to another"
     return ""
 
 

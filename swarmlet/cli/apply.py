@@ -25,11 +25,11 @@ KINDS = (".yaml", ".yml", ".json")
     "-f",
     "--filename",
     "paths",
-    metavar="FILE|FOLDER|-",
+    metavar="FILE|DIRECTORY|-",
     multiple=True,
     help="Manifests to apply; - is standard input.",
 )
-@option("-R", "--recursive", is_flag=True, help="Also read the folders in FOLDER.")
+@option("-R", "--recursive", is_flag=True, help="Also read the directories in DIRECTORY.")
 @option("-n", "--namespace", default="default", help="Namespace of objects that do not name one.")
 @option("--plan", is_flag=True, help="Only show what would change.")
 @option(
@@ -38,7 +38,9 @@ KINDS = (".yaml", ".yml", ".json")
     help="Remove services and others of the namespaces that the files no longer have.",
 )
 @deploy_options
-@refused_option("-k", "--kustomize", reason="write `kustomize build FOLDER | swarmlet apply -f -`")
+@refused_option(
+    "-k", "--kustomize", reason="write `kustomize build DIRECTORY | swarmlet apply -f -`"
+)
 @pass_app
 def apply(
     app: App,
@@ -54,7 +56,7 @@ def apply(
     swarmlet apply -f deployment.yaml
     """
     if not paths:
-        raise Misuse("name the manifests: -f FILE, -f FOLDER, or -f - for standard input")
+        raise Misuse("name the manifests: -f FILE, -f DIRECTORY, or -f - for standard input")
     findings = Findings()
     documents: list[Any] = []
     for path in _files(paths, recursive):
@@ -98,7 +100,7 @@ def _files(paths: Iterable[str], recursive: bool) -> Iterator[str]:
             if not recursive:
                 break
         if not found:
-            hint = "; -R also reads the folders in it" if folders and not recursive else ""
+            hint = "; -R also reads the directories in it" if folders and not recursive else ""
             raise Failure(f"{path}: there is no file that ends with {', '.join(KINDS)}{hint}")
 
 

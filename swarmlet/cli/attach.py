@@ -200,7 +200,7 @@ def proxied_signals(send: Callable[[str], Any], container: str) -> Iterator[None
         nonlocal endings
         endings += number in (signal.SIGINT, signal.SIGTERM)
         if endings >= ENDINGS_MAX:
-            text = f"the container goes on after {endings} signals to end"
+            text = f"the container keeps running after {endings} signals to end"
             raise Failure(f"{text}; `swarmlet kill {container}` ends it")
         with suppress(ClientError):  # it has ended: that is what is waited for
             send(signal.Signals(number).name)

@@ -16,7 +16,7 @@ PROGRAM = "swarmlet.runtime.audit.command"
 @command()
 @argument("container", required=False)
 @option("--privileged", is_flag=True, help="Show what a privileged container could do.")
-@option("--problems", is_flag=True, help="Show only the ways out that are open.")
+@option("--problems", is_flag=True, help="Show only the escape routes that are open.")
 @option("--json", "as_json", is_flag=True, help="Print one JSON object with all findings.")
 @pass_app
 def audit(

@@ -34,8 +34,8 @@ _phrase_file = option(
 def backup(app: App, output: str, passphrase_file: IO[bytes] | None, allow_stale: bool) -> None:
     """Save the swarm: services, networks, secrets, configs, nodes and keys. Run it on a manager.
 
-    The swarm goes on meanwhile. Volumes and images are not in it; see `swarmlet volume backup` and
-    `swarmlet image save`. Whoever has the file and its passphrase has all secrets of the swarm.
+    The swarm keeps running. Volumes and images are not in it; see `swarmlet volume backup`
+    and `swarmlet image save`. Whoever has the file and its passphrase has all secrets of the swarm.
 
     swarmlet backup -o site-2026-12-22.backup
     """
@@ -118,9 +118,9 @@ def recover(app: App, yes: bool, force: bool) -> None:
     for line in describe(found):
         emit(line)
     if not yes:
-        confirm("Go on with this manager alone?")
+        confirm("Make this the only manager?")
     app.client.post("/swarmlet/recovery", force=force or None)
-    emit("This manager goes on alone. See `swarmlet node ls`; promote others when they are back.")
+    emit("This is now the only manager. See `swarmlet node ls`; promote others when they are back.")
 
 
 def describe(found: dict[str, Any]) -> list[str]:

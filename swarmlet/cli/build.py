@@ -72,7 +72,7 @@ def _read_attests(text: str) -> bool:
     "--file",
     "dockerfile",
     default="",
-    help="Path of the Dockerfile (default: FOLDER/Dockerfile); - is standard input.",
+    help="Path of the Dockerfile (default: DIRECTORY/Dockerfile); - is standard input.",
 )
 @option("--target", default="", help="Build only up to this stage of the Dockerfile.")
 @option(
@@ -127,7 +127,7 @@ def _read_attests(text: str) -> bool:
 @option("-c", "--cpu-shares", type=int, default=0, help="Relative weight of CPU time.", group=STEPS)
 @option("--cpu-period", type=int, default=0, help="Period of the quota, in µs.", group=STEPS)
 @option("--cpu-quota", type=int, default=0, help="CPU time in each period, in µs.", group=STEPS)
-@option("--cpuset-cpus", default="", help="Processors to run on, such as 0-3.", group=STEPS)
+@option("--cpuset-cpus", default="", help="CPUs to run on, such as 0-3.", group=STEPS)
 @option("--cpuset-mems", default="", help="Memory nodes to use, such as 0,1.", group=STEPS)
 @option(
     "--allow",
@@ -157,7 +157,7 @@ def _read_attests(text: str) -> bool:
     "--output",
     "outputs",
     multiple=True,
-    help="Where to write the result: FOLDER, - or type=tar|oci|docker,dest=FILE.",
+    help="Where to write the result: DIRECTORY, - or type=tar|oci|docker,dest=FILE.",
     group=RESULT,
 )
 @option("--push", is_flag=True, help="Push the image to its registry.", group=RESULT)
@@ -188,20 +188,21 @@ def _read_attests(text: str) -> bool:
     "--build-context",
     "contexts",
     multiple=True,
-    help="Another folder, image or URL for FROM and COPY --from, as NAME=FOLDER.",
+    help="Another directory, image or URL for FROM and COPY --from, as NAME=DIRECTORY.",
 )
 @option(
     "--cache-from",
     "caches",
     multiple=True,
-    help="Read the build cache from IMAGE or type=local,src=FOLDER.",
+    help="Read the build cache from IMAGE or type=local,src=DIRECTORY.",
     group=CACHE,
 )
 @option(
     "--cache-to",
     "targets",
     multiple=True,
-    help="Write the build cache to type=registry,ref=IMAGE, type=local,dest=FOLDER or type=inline.",
+    help="Write the build cache to type=registry,ref=IMAGE, type=local,dest=DIRECTORY or "
+    "type=inline.",
     group=CACHE,
 )
 @option("--rm", "--force-rm", "--compress", is_flag=True, hidden=True)  # nothing stays or travels
@@ -213,10 +214,10 @@ def _read_attests(text: str) -> bool:
 @no_content_trust
 @option("--builder", type=Choice("default", or_empty=True), hidden=True)  # a node has one
 @refused_flag("--squash", reason="layers are not squashed; use a last stage with FROM scratch")
-@argument("context", metavar="FOLDER|URL|-")
+@argument("context", metavar="DIRECTORY|URL|-")
 @pass_app
 def build(app: App, context: str, dockerfile: str, **given: Any) -> None:
-    """Build an image from a Dockerfile and the files in FOLDER.
+    """Build an image from a Dockerfile and the files in DIRECTORY.
 
     `-` reads a tar archive, or only a Dockerfile, from standard input. Files that .dockerignore
     lists are left out. Steps that have not changed come from the build cache.
@@ -354,7 +355,9 @@ def _read_context(text: str) -> tuple[str, str]:
     """`NAME=docker-image://alpine:3.20`, `NAME=https://…`, `NAME=FOLDER`."""
     name, _, link = text.partition("=")
     if not name or not link:
-        raise ValueError(f"--build-context {text}: write NAME=FOLDER, or a URL or image behind it")
+        raise ValueError(
+            f"--build-context {text}: write NAME=DIRECTORY, or a URL or image behind it"
+        )
     if link.startswith("oci-layout://"):
         return name, f"oci-layout://{os.path.abspath(link.removeprefix('oci-layout://'))}"
     if "://" in link or link.startswith(REMOTE):
@@ -419,7 +422,7 @@ def _find_context(
         return body
     root = Path(context)
     if not root.is_dir():
-        raise Failure(f"{context}: this is not a folder; name the one that the Dockerfile is in")
+        raise Failure(f"{context}: this is not a directory; name the one that the Dockerfile is in")
     usual = [root / name for name in dockerfile_names(DOCKERFILE)]
     path = Path(dockerfile) if dockerfile else next(filter(Path.exists, usual), usual[0])
     always: list[str] = []

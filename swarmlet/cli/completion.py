@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 #: What the scripts take for "propose files".
 FILES = ":files"
 #: What is in the names of arguments and flags whose value is a file.
-FILE_WORDS = ("FILE", "FOLDER", "PATH", "DIR", "SOURCE", "TARGET", "INPUT", "OUTPUT")
+FILE_WORDS = ("FILE", "PATH", "DIR", "SOURCE", "TARGET", "INPUT", "OUTPUT")
 #: For the daemon to answer: nobody waits longer for a proposal.
 PATIENCE_SECONDS = 2
 

@@ -341,7 +341,7 @@ CREATE = (
         STORAGE,
         Flag(
             "-v --volume",
-            "Mount a folder or a volume, as /host/folder:/path[:ro] or name:/path[:ro].",
+            "Mount a directory or a volume, as /host/directory:/path[:ro] or name:/path[:ro].",
             many=True,
         ),
         Flag("--tmpfs", "Mount a tmpfs, as /path[:options], such as /run:size=64m.", many=True),

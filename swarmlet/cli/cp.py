@@ -40,7 +40,7 @@ IS_FOLDER, IS_LINK = 1 << 31, 1 << 27
 @argument("target", metavar="[CONTAINER:]TARGET|-")
 @pass_app
 def cp(app: App, source: str, target: str, archive: bool, follow_link: bool, quiet: bool) -> None:
-    """Copy files or folders between a container and this host.
+    """Copy files or directories between a container and this host.
 
     - stands for a tar archive on standard input or output.
 
@@ -162,12 +162,12 @@ def _where_into(app: App, container: str, path: str, source: str, follow: bool) 
         # Whether the container is not there, or the path: its own words tell.
         app.client.get(f"/containers/{container}/json")
         if path.endswith("/") and not is_folder:
-            raise Failure(f"{container}:{path}: there is no such folder") from None
+            raise Failure(f"{container}:{path}: there is no such directory") from None
         return dirname(path.rstrip("/")) or "/", basename(path.rstrip("/"))
     if found["mode"] & IS_FOLDER:
         return path, name
     if is_folder:
-        raise Failure(f"cannot copy a folder over a file: {container}:{path}")
+        raise Failure(f"cannot copy a directory over a file: {container}:{path}")
     return dirname(path) or "/", basename(path)
 
 

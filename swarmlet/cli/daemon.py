@@ -127,9 +127,7 @@ def check_settings(settings: Mapping[str, Any]) -> None:
             )
     text = settings["gateway_subnet"]
     if ":" in text or not _is_subnet(text) or ipaddress.ip_network(text).num_addresses < 2:
-        raise ValueError(
-            f"gateway_subnet: {text!r} is not a subnet of IPv4 such as 172.31.192.0/20"
-        )
+        raise ValueError(f"gateway_subnet: {text!r} is not an IPv4 subnet such as 172.31.192.0/20")
     _check_api(settings)
     for name in ("state_dir", "run_dir", "wasmtime"):
         if not settings[name].startswith("/") and (settings[name] or name != "wasmtime"):
@@ -229,10 +227,12 @@ REGISTRIES, REMOTE = "Registry options", "Options for clients on other hosts"
 @option(
     "--state-dir",
     metavar="PATH",
-    help="Folder for all that must survive a reboot (default /var/lib/swarmlet).",
+    help="Directory for all that must survive a reboot (default /var/lib/swarmlet).",
 )
 @option(
-    "--run-dir", metavar="PATH", help="Folder for sockets, the API's too (default /run/swarmlet)."
+    "--run-dir",
+    metavar="PATH",
+    help="Directory for sockets, the API's too (default /run/swarmlet).",
 )
 @option(
     "--listen",
@@ -258,7 +258,7 @@ REGISTRIES, REMOTE = "Registry options", "Options for clients on other hosts"
 @option(
     "--gateway-subnet",
     metavar="SUBNET",
-    help="Addresses for the bridge by which containers on networks reach the world.",
+    help="Subnet of the bridge that carries the outbound traffic of containers.",
 )
 @option(
     "--address-pool",
@@ -338,8 +338,8 @@ def daemon(config: str | None, tlsverify: bool, **options: Any) -> None:
     """Run the daemon in the foreground, until SIGTERM.
 
     `swarmlet install` lets systemd run it. The options can also stand in the file of --config,
-    with the same names. Containers run on when it ends, unless systemd is shutting the host down.
-    SIGPWR ends it and stops them.
+    with the same names. Containers keep running when it exits, unless systemd is shutting the
+    host down. SIGPWR ends it and stops them.
 
     swarmlet daemon --advertise 10.0.0.5
     """

@@ -19,8 +19,8 @@ NAME_WIDTH = 28
 @command()
 @option("--json", "as_json", is_flag=True, help="Print one JSON object with all findings.")
 @option("--problems", is_flag=True, help="Show only what is missing or degraded.")
-@option("--state-dir", metavar="FOLDER", help="Folder of the daemon's data.")
-@option("--run-dir", metavar="FOLDER", help="Folder of its sockets.")
+@option("--state-dir", metavar="DIRECTORY", help="Directory of the daemon's data.")
+@option("--run-dir", metavar="DIRECTORY", help="Directory of its sockets.")
 @option("--port", type=int, metavar="PORT", help="Port for other nodes.")
 @option(
     "--data-path-port", type=int, metavar="PORT", help="UDP port for traffic between containers."
@@ -37,7 +37,7 @@ def doctor(
     """Check whether this machine has what swarmlet needs, and say how to get what is missing.
 
     Run it as root: only then can the kernel's features be tried. The exit code is 1 if something
-    is missing. Folders and ports that are not given are those of the installed daemon.
+    is missing. Directories and ports that are not given are those of the installed daemon.
 
     swarmlet doctor --problems
     """

@@ -228,7 +228,7 @@ SHARED = (
            "no-new-privileges[=false].", key=itself),
     Shared(SECURITY, "--sysctl", "Set a kernel parameter, such as net.core.somaxconn=1024.",
            PAIR, "HostConfig.Sysctls", "Sysctls", key=itself, rm_key=before_equals, is_map=True),
-    Shared(SECURITY, "--userns", "User namespace: private (users of its own) or host.",
+    Shared(SECURITY, "--userns", "User namespace: private (its own) or host.",
            Choice("private", "host", or_empty=True), "HostConfig.UsernsMode", "Swarmlet.Userns"),
 
     Shared(HEALTH, "--health-cmd", "Command that checks the health, or a URL to request."),

@@ -28,8 +28,8 @@ def places[F: Callable[..., Any]](command: F) -> F:
     """The options that say where a daemon has its things."""
     for name, metavar, text in (
         ("--cgroup-parent", "NAME", "Control group in which to create those of containers."),
-        ("--run-dir", "FOLDER", "Folder for sockets."),
-        ("--state-dir", "FOLDER", "Folder for all that must survive a reboot."),
+        ("--run-dir", "DIRECTORY", "Directory for sockets."),
+        ("--state-dir", "DIRECTORY", "Directory for all that must survive a reboot."),
     ):
         command = option(name, metavar=metavar, help=text)(command)
     return command

@@ -56,8 +56,8 @@ def auth_header(image: str) -> dict[str, str]:
 def login(app: App, server: str, username: str, password: str, password_stdin: bool) -> None:
     """Log in to a registry; to Docker Hub if none is named.
 
-    The login is kept where Docker's client keeps it. The swarm's own registry, localhost:5000,
-    asks for nothing: its password is read from the file beside the daemon's socket.
+    The credentials are stored where Docker's client stores them. The swarm's own registry,
+    localhost:5000, asks for nothing: its password is read from the file beside the daemon's socket.
 
     swarmlet login registry.example.com
     """

@@ -75,7 +75,7 @@ def members(app: App, format_: str, quiet: bool, counters: bool, settings: bool)
         if member["Conflict"] and not quiet:
             emit(
                 f"WARNING: {member['Conflict']} has the identity of {member['Name']} as well as "
-                f"{member['Addr']}: stop one of the two and remove its state folder before it "
+                f"{member['Addr']}: stop one of the two and remove its state directory before it "
                 "joins again"
             )
 
@@ -130,7 +130,7 @@ def _count(value: Any) -> str:
 @document_format_option
 @pass_app
 def monitor(app: App, format_: str) -> None:
-    """Follow the news of gossip: nodes that join, fail, return or leave, and events.
+    """Follow gossip: nodes that join, fail, return or leave, and events.
 
     swarmlet monitor
     """

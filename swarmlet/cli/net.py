@@ -102,7 +102,7 @@ def _tell(name: str, found: Any, network: str | None = None) -> None:
         progress(f"{name}: one way tried, it {'does not work' if count else 'works'}")
     else:
         verdict = f"{count} do not work" if count > 1 else "one does not work"
-        progress(f"{name}: {found['Ways']} ways tried, {verdict if count else 'all work'}")
+        progress(f"{name}: {found['Ways']} paths tested, {verdict if count else 'all work'}")
 
 
 def _check_by_ipv6(app: App, nodes: list[tuple[str, str, str]]) -> Any:
@@ -116,7 +116,7 @@ def _check_by_ipv6(app: App, nodes: list[tuple[str, str, str]]) -> Any:
     pairs = list(zip(nodes, [*nodes[1:], nodes[0]], strict=True))
     answers = _ask_each(app, "check", {id_: {"ipv6": to[0]} for (_, id_, _), to in pairs})
     for (_, id_, name), (_, _, other) in pairs:
-        way = f"{name} to {other} by IPv6"
+        way = f"{name} to {other} over IPv6"
         try:
             found = answers[id_].result()
         except Refused as exc:
@@ -134,7 +134,7 @@ def _check_by_ipv6(app: App, nodes: list[tuple[str, str, str]]) -> Any:
 @format_option
 @pass_app
 def exposed(app: App, format_: str) -> None:
-    """List the ports by which the world can reach the nodes, and by which rule.
+    """List the open ports of the nodes, and what has opened each.
 
     swarmlet net exposed
 

@@ -64,7 +64,7 @@ _pair = Parsed(parse_pair, "key=value")
 @option(
     "--attachable",
     is_flag=True,
-    help="Let containers that are run by hand join the overlay, too.",
+    help="Let standalone containers join the overlay, too.",
 )
 @option(
     "--internal", is_flag=True, help="Do not let containers reach anything outside of the network."
@@ -301,7 +301,7 @@ def rm(app: App, networks: tuple[str, ...], force: bool) -> None:
     "priority",
     type=int,
     default=0,
-    help="The network with the highest number is the container's way out (default 0).",
+    help="The network with the highest number carries outbound traffic (default 0).",
 )
 @argument("network")
 @argument("container")

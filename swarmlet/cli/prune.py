@@ -152,7 +152,7 @@ def prune_networks(app: App, filters: Any, force: bool) -> None:
 )
 @pass_app
 def prune_builds(app: App, all_: bool, filters: Any, force: bool, kept: int | None) -> None:
-    """Remove the cached steps of builds, and the folders of RUN --mount=type=cache.
+    """Remove the cached steps of builds, and the directories of RUN --mount=type=cache.
 
     swarmlet builder prune --filter until=72h
     """

@@ -92,7 +92,7 @@ def _ask(app: App, method: str, name: str, query: dict[str, int], body: Any = No
 def create(app: App, name: str, images: tuple[str, ...], amend: bool, insecure: bool) -> None:
     """Make a list of images for several platforms, which `manifest push` sends to the registry.
 
-    The images are at the registry already, each built on a machine with its own processor.
+    The images are at the registry already, each built on a machine with its own CPU architecture.
 
     swarmlet manifest create registry.local/shop:2 registry.local/shop:amd registry.local/shop:arm
     """
@@ -111,8 +111,8 @@ def create(app: App, name: str, images: tuple[str, ...], amend: bool, insecure: 
 
 @command()
 @option("--os", "system", default="", help="Operating system that the image is for.")
-@option("--arch", default="", help="Processor that the image is for, such as arm64.")
-@option("--variant", default="", help="Variant of the processor, such as v7.")
+@option("--arch", default="", help="CPU architecture of the image, such as arm64.")
+@option("--variant", default="", help="Variant of the architecture, such as v7.")
 @option("--os-version", "version", default="", help="Version of the operating system.")
 @option("--os-features", "features", multiple=True, help="Feature that it must have.")
 @argument("name", metavar="LIST")

@@ -99,7 +99,7 @@ def sbom(app: App, name: str, form: str) -> None:
     "--db",
     "place",
     required=True,
-    metavar="FOLDER|URL",
+    metavar="DIRECTORY|URL",
     help="Where the export of osv.dev is: ECOSYSTEM/all.zip.",
 )
 @option(
@@ -139,7 +139,7 @@ def scan(
 ) -> None:
     """Look up which packages of an image have known vulnerabilities. It needs no internet.
 
-    It reads the records of https://osv.dev from a folder. Download an archive there for each kind
+    It reads the records of https://osv.dev from a directory. Put an archive there for each kind
     of package that the image has: Debian/all.zip, PyPI/all.zip and so on. It exits with code 3 if
     packages could not be checked, because there are no recent records for their release.
 

@@ -37,7 +37,7 @@ def _files_options[F: Callable[..., Any]](function: F) -> F:
     function = option(
         "--profile", "profiles", multiple=True, help="Include the services of this profile."
     )(function)
-    text = "Compose file, or - for standard input (default: compose.yaml in this folder)."
+    text = "Compose file, or - for standard input (default: compose.yaml in this directory)."
     return option("-c", "--compose-file", "files", metavar="FILE", multiple=True, help=text)(
         function
     )

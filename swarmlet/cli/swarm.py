@@ -314,8 +314,8 @@ def _tell_patience(app: App) -> None:
     "--gossip-set",
     "gossip_knobs",
     multiple=True,
-    metavar="KNOB=VALUE",
-    help="Change one setting of the preset, such as probe_period=2s; KNOB= resets it.",
+    metavar="NAME=VALUE",
+    help="Change one setting of the preset, such as probe_period=2s; NAME= resets it.",
 )
 @option("--gossip-key-life", type=DURATION, help="Time between two changes of the gossip key.")
 @_daemon_grace
@@ -368,7 +368,7 @@ def _gossip(current: dict[str, Any], options: dict[str, Any]) -> dict[str, Any]:
     for text in options["gossip_knobs"]:
         name, equals, value = text.partition("=")
         if not equals or not name:
-            raise Misuse(f"--gossip-set {text}: write KNOB=VALUE, as probe_period=2s")
+            raise Misuse(f"--gossip-set {text}: write NAME=VALUE, as probe_period=2s")
         knobs[name] = value
     changed["GossipKnobs"] = knobs  # an empty one is taken back, if there is such a knob
     return changed

@@ -95,6 +95,6 @@ def _info_rows(document: Mapping[str, Any]) -> list[tuple[str, str]]:
         ("Cgroups", f"v{document['CgroupVersion']}"),
         ("CPUs", str(document["NCPU"])),
         ("Memory", human_memory(document["MemTotal"])),
-        ("State folder", document["DockerRootDir"]),
+        ("State directory", document["DockerRootDir"]),
         *(("Warning", text.removeprefix("WARNING: ")) for text in document.get("Warnings") or ()),
     ]

@@ -79,7 +79,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         "ingress": ("", "Serve many services at one port, by host and path"),
         "apply": ("apply:apply", "Create services from manifests of Kubernetes"),
         "network": ("", "Manage networks"),
-        "net": ("", "Check the networks, and what the world can reach"),
+        "net": ("", "Check the networks, and list open ports"),
         "secret": ("", "Manage secrets"),
         "config": ("", "Manage configs: files for containers"),
         "token": ("", "Manage the tokens with which nodes join"),
@@ -87,9 +87,9 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         **_KEYS,
         "backup": (f"{_BACKUP}:backup", "Save the swarm to a file"),
         "restore": (f"{_BACKUP}:restore", "Restore a swarm from a backup"),
-        "recover": ("backup:recover", "Go on with this manager when most are lost"),
+        "recover": ("backup:recover", "Make this the only manager when most are lost"),
         "members": (f"{_MEMBERS}:members", "List the nodes as this node's gossip sees them"),
-        "monitor": (f"{_MEMBERS}:monitor", "Follow the news of gossip: nodes that come and go"),
+        "monitor": (f"{_MEMBERS}:monitor", "Follow gossip: nodes that join, fail or leave"),
         "broadcast": (f"{_MEMBERS}:broadcast", "Send an event to every node's monitor"),
     },
     "Containers of this node": {
@@ -240,10 +240,10 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
         },
     ),
     "net": (
-        "Check the networks, and what the world can reach.",
+        "Check the networks, and list open ports.",
         {
             "check": ("net:check", "Check whether all nodes and containers reach each other"),
-            "exposed": ("net:exposed", "List the ports that the world can reach"),
+            "exposed": ("net:exposed", "List the ports that are open to the network"),
         },
     ),
     "image": (
@@ -279,7 +279,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
         },
     ),
     "volume": (
-        "Manage the volumes of this node: folders that outlive containers.",
+        "Manage the volumes of this node: directories that outlive containers.",
         {
             "create": ("volume:create", "Create a volume"),
             "ls": ("volume:ls", "List volumes"),

@@ -48,7 +48,7 @@ def unpack(file: IO[bytes], folder: str, name: str, *, keep_owners: bool) -> int
                     entry = _renamed(entry, top, new)
                 path = extractor.path_of(entry.path)
                 if name.endswith("/") and entry.path == new and entry.kind is not Kind.DIRECTORY:
-                    raise Failure(f"{path}: there is no such folder")
+                    raise Failure(f"{path}: there is no such directory")
                 extractor.place(entry, reader.content())
                 size += entry.size
             extractor.finish()

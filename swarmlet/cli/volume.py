@@ -152,7 +152,7 @@ def rm(app: App, names: tuple[str, ...], force: bool) -> None:
 @option(
     "--pause",
     is_flag=True,
-    help="If the node has no room for a copy, keep the writers paused for the whole backup.",
+    help="If the node has no space for a copy, keep the writers paused for the whole backup.",
 )
 @option(
     "--allow-stale", is_flag=True, help="Save this node's copy even if its service uses another."

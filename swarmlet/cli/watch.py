@@ -197,8 +197,8 @@ def _still_waiting(name: str, places: set[str]) -> str:
     first = f"{name}.{min(places, key=int)}"
     which = f"{first} and {len(places) - 1} more wait" if len(places) > 1 else f"{first} waits"
     return (
-        f"{which} for a node that cannot run it now; the swarm goes on when the node is back, see "
-        f"`swarmlet service ps {name}`"
+        f"{which} for a node that cannot run it now; the swarm continues when the node is back, "
+        f"see `swarmlet service ps {name}`"
     )
 
 

@@ -186,7 +186,7 @@ def read_note(state_dir: Path) -> str | None:
 
 def advice_for_copy(state_dir: Path, original: str) -> str:
     return (
-        f"this host and {original} run from copies of one disk, and that one goes on as the node. "
+        f"this host and {original} run from copies of one disk, and that one remains the node. "
         "To make this one a node of its own, run `swarmlet leave` here and join again. To let it "
         f"replace the other, switch that off, remove {state_dir / COPY_NOTE} and restart the daemon"
     )

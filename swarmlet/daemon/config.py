@@ -470,10 +470,12 @@ def data_address_of(text: str, reach: Reach, card: str = "") -> str:
         raise ValueError(f"{_not_own(text)}. {IF_FORWARDED}, with --advertise-addr")
     address = text if is_translated else _given(text)
     if (":" in address) != (":" in reach.advertise):
-        raise ValueError(f"{address} and {reach.advertise} must both be of IPv4, or both of IPv6")
+        raise ValueError(f"{address} and {reach.advertise} must both be IPv4, or both IPv6")
     data, advertised = map(ipaddress.ip_address, (address, reach.advertise))
     if data.is_loopback and not advertised.is_loopback:
-        raise ValueError(f"other hosts cannot reach {address}: name a card that leads to them")
+        raise ValueError(
+            f"other hosts cannot reach {address}: name a network interface that leads to them"
+        )
     return "" if address == reach.advertise else address
 
 

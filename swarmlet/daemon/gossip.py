@@ -195,7 +195,7 @@ class NodeGossip:
             self._gossip.set_keys(keyring)
             if config != before.config:
                 self._gossip.configure(config)
-                logger.info("gossip configured preset=%s knobs=%s", preset, dict(knobs))
+                logger.info("gossip configured preset=%s settings=%s", preset, dict(knobs))
             return
         self._gossip = Gossip(
             member=MemberId(self._node),

@@ -52,7 +52,7 @@ def main(settings: Settings) -> None:
     settings.run_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
     lock = _take_lock(settings)
     if flaw := check_copy(settings.state_dir / LOCK, settings.state_dir / IMAGES_FOLDER / "layers"):
-        logger.warning("state folder badly copied reason=%s", flaw)
+        logger.warning("state directory badly copied reason=%s", flaw)
     boundary = Boundary(settings.run_dir)
     boundary.watch_signals()
     look_at_what_is_new()
@@ -93,8 +93,8 @@ def make_private(folder: Path) -> None:
             folder.chmod(stat.S_IRWXU)
     except OSError as exc:  # a disk that turned read-only, or a file system without modes
         logger.warning(
-            "state folder not made private folder=%s reason=%s: see that no other user of this "
-            "host can look into it",
+            "state directory not made private directory=%s reason=%s: see that no other user of "
+            "this host can look into it",
             folder,
             exc,
         )

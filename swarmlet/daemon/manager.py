@@ -110,14 +110,14 @@ def explain(failure: BaseException, folder: Path) -> str | None:
         case LogMissing():
             return (
                 f"the raft log in {folder} is gone, and with it what this manager has voted. "
-                f"{_ANEW} If it was the only manager, put a copy of the folder back."
+                f"{_ANEW} If it was the only manager, put a copy of the directory back."
             )
         case LogDamaged():
             return f"the raft log in {folder} is damaged: {failure}. {_ANEW} {_ALONE}"
         case WrongKey():
             return (
-                f"the raft log in {folder} cannot be opened: {failure}. The identity folder beside "
-                f"it must be the one that it was written with: put that back. Or: {_ANEW}"
+                f"the raft log in {folder} cannot be opened: {failure}. The identity directory "
+                f"beside it must be the one that it was written with: put that back. Or: {_ANEW}"
             )
         case BadMessage():
             return (

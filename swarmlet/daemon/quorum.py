@@ -102,12 +102,13 @@ def lack_of_votes(voters: int, away: list[str], idle: list[str], *, may_be_locke
         hint += "; after a restart a manager needs `swarmlet unlock`. " if may_be_locked else ". "
     if voters == 1:  # this one is the second of two
         return (
-            f"no manager leads: {lacks[0]}, and it is the only one with a vote. Tasks go on. {hint}"
-            "Bring it back; if it is lost for good, run `swarmlet recover` on the other manager"
+            f"no manager leads: {lacks[0]}, and it is the only one with a vote. Tasks keep "
+            f"running. {hint}Bring it back; if it is lost for good, run `swarmlet recover` on the "
+            "other manager"
         )
     return (
         f"no manager leads: {needed} of the {voters} managers are needed, and "
-        f"{', and '.join(lacks)}. Tasks go on. {hint}Bring {missing} of them back; "
+        f"{', and '.join(lacks)}. Tasks keep running. {hint}Bring {missing} of them back; "
         "if they are lost for good, run `swarmlet recover` on one that is left"
     )
 

@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 #: Seconds until a log that the disk had no room for is tried again.
 RETRY = 2.0
 
-NO_ROOM = "its disk is too full for a raft log: make room there, and it takes part by itself"
+NO_ROOM = "its disk is too full for a raft log: free space there, and it takes part by itself"
 
 
 async def see_to_log(
@@ -57,7 +57,7 @@ async def see_to_log(
     except (OSError, LogDamaged, WrongKey, DirectoryLocked) as exc:
         if isinstance(exc, OSError) and exc.errno in NO_SPACE_ERRNOS:
             return False
-        logger.error("raft log not made folder=%s reason=%s", folder, exc)
+        logger.error("raft log not made directory=%s reason=%s", folder, exc)
     return True
 
 

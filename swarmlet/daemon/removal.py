@@ -27,7 +27,7 @@ def removed_text(agent: Agent, own: NodeId) -> str:
     if not agent.assignment.index or agent.find_node(own) is not None:
         return ""
     return (
-        "this node was removed from its swarm, which goes on without it: run `swarmlet leave "
+        "this node was removed from its swarm, which continues without it: run `swarmlet leave "
         "--force` here, then join it again with a new token"
     )
 

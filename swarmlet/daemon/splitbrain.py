@@ -54,7 +54,7 @@ class SplitBrainDetector:
 
     def advice(self, state_dir: Path, name: str) -> str:
         return (
-            f"the swarm was recovered or restored without this manager, and goes on at {self.by}. "
+            f"the swarm was recovered or restored without this manager, and is now at {self.by}. "
             "This node takes no more changes. What it accepted since is not in that swarm; its log "
             f"is kept in {state_dir / RAFT_FOLDER}. To discard the log and rejoin as a manager, "
             f"run `swarmlet node promote {name}` on a manager there. If this node was removed "

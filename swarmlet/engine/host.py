@@ -69,7 +69,7 @@ def advice_for(fault: str) -> str:
         return "the kernel may have made it so after an error: see `dmesg`"
     if fault == SIZELESS:
         return "choose a --state-dir on a disk, or on a tmpfs with a size"
-    return "`swarmlet system df` says what takes the room, `system prune` removes what is unused"
+    return "`swarmlet system df` says what takes the space, `system prune` removes what is unused"
 
 
 # Whether containers can run programs for another processor on this host. Sync.

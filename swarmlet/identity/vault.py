@@ -361,8 +361,8 @@ class Vault:
 
     def _damaged(self, name: str, why: object) -> DamagedIdentity:
         return DamagedIdentity(
-            f"{self.folder / name} cannot be read: {why}; put back a copy of the folder, or make "
-            "this a new node with `swarmlet leave --force` and join again"
+            f"{self.folder / name} cannot be read: {why}; put back a copy of the directory, or "
+            "make this a new node with `swarmlet leave --force` and join again"
         )
 
 

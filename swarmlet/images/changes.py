@@ -182,7 +182,7 @@ def _volume(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
 
 def _workdir(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
     if not (folder := words.whole(rest)) and "$" not in rest:
-        raise BadChange("the name of the folder is empty")
+        raise BadChange("the name of the directory is empty")
     path = posixpath.join("/", config.working_dir, folder)
     return replace(config, working_dir="/" + posixpath.normpath(path).lstrip("/"))
 

@@ -354,7 +354,7 @@ class Uploads:
         """
         async with upload.turn, aclosing(in_blocks(chunks)) as blocks:
             if start not in (None, upload.offset):
-                raise OutOfOrder(f"the upload goes on at byte {upload.offset}, not {start}")
+                raise OutOfOrder(f"the upload resumes at byte {upload.offset}, not {start}")
             upload.seen_at = trio.current_time()
             async for block in blocks:
                 try:

@@ -314,7 +314,7 @@ def read_platform(text: str, host: Platform, *, any_system: bool = False) -> Pla
     if is_host and variant in ("", host.variant):
         return host
     if architecture not in {known for known, _ in MACHINES.values()} | _OTHER_PROCESSORS | WASM:
-        raise ValueError(f"{text!r}: this processor is not known here")
+        raise ValueError(f"{text!r}: this CPU architecture is not known here")
     if architecture == "arm":
         variant = variant or "v7"
     return plain_platform(Platform(system, architecture, variant))

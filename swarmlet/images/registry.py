@@ -255,7 +255,7 @@ class Registry:
                 await self.pause(failures)
                 response = await self._ask_patiently(stack, path, {"range": f"bytes={at}-"})
                 if response.status not in (200, 206):
-                    raise RegistryUnavailable(f"{self._host} cannot go on in the middle of a blob")
+                    raise RegistryUnavailable(f"{self._host} cannot resume in the middle of a blob")
                 skipped = at if response.status == 200 else 0  # that server knows no ranges
 
     async def _ask_patiently(

@@ -175,7 +175,7 @@ class TarReader:
         header = self._blocks.take(BLOCK)
         if header == _ZERO:
             if self._blocks.take(BLOCK) not in (_ZERO, b""):
-                raise BadLayer("the archive goes on behind its end")
+                raise BadLayer("the archive has data after its end")
             self.has_end = True
             return None
         if len(header) not in (0, BLOCK):

@@ -87,6 +87,6 @@ class Survey:
             async with self._turns:
                 found = await self._look_up(image, login)
         if not found:
-            logger.info("image placed without knowing its processors image=%s", image)
+            logger.info("image placed without knowing its architectures image=%s", image)
             self._due[digest] = trio.current_time() + AGAIN
         self._observations.see_images({**(self._observations.runs_on or {}), digest: found})

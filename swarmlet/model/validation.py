@@ -603,7 +603,7 @@ def _needs_subnet(what: str) -> SpecError:
 def _check_subnet(spec: NetworkSpec, text: str, path: str, *, is_beside: bool) -> IPNetwork:
     subnet = check_network(text, path)
     if subnet.version == 6 and not (spec.ipv6 or is_beside):
-        raise SpecError(path, f"{subnet} is of IPv6, which needs --ipv6")
+        raise SpecError(path, f"{subnet} is an IPv6 subnet, which needs --ipv6")
     if subnet.version != (version := 4 if spec.has_ipv4 and not is_beside else 6):
         raise SpecError(path, f"{subnet} is not a subnet of IPv{version}")
     shortest, longest = 1 if is_beside else 8, subnet.max_prefixlen - HOST_BITS_MIN

@@ -59,14 +59,14 @@ ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
         "make the source of the mount on this host, or use a volume; pull the image again if it "
         "is a layer",
     ),
-    (AttachTree, errno.ENOTDIR, "mount a folder on a folder, and a file on a file"),
+    (AttachTree, errno.ENOTDIR, "mount a directory on a directory, and a file on a file"),
     (AttachTree, errno.EROFS, IN_READ_ONLY),
     (EnsureDirectory, errno.EROFS, IN_READ_ONLY),
     (MountOverlay, errno.ENOENT, "a layer of the image is missing on this host: pull it again"),
     (
         MountOverlay,
         errno.EINVAL,
-        "the state folder's file system cannot hold an overlay: use ext4 or xfs",
+        "the state directory's file system cannot hold an overlay: use ext4 or xfs",
     ),
     (
         SetRlimit,
@@ -80,7 +80,7 @@ ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
     (
         SetSysctl,
         errno.EACCES,
-        "a container with users of its own cannot set those of a namespace that it joins, nor "
+        "a container with a user namespace cannot set those of a namespace that it joins, nor "
         "some others: use --userns host",
     ),
     (SetOomScore, errno.EACCES, "only a daemon with CAP_SYS_RESOURCE may lower it"),
@@ -99,7 +99,7 @@ ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
     ),
     (JoinCgroup, errno.ENOSPC, "the cpuset of the parent group is empty"),
     (AllowDevices, errno.EPERM, "device rules need CAP_SYS_ADMIN or CAP_BPF"),
-    (None, errno.ENOSPC, "free space on the disk of the state folder, or of the mount in use"),
+    (None, errno.ENOSPC, "free space on the disk of the state directory, or of the mount in use"),
     (
         None,
         errno.EROFS,

@@ -448,7 +448,7 @@ class Supervisor:
 
     async def remove(self, container_id: str, *, force: bool = False) -> None:
         """Remove the container and all that is left of it; gone is fine. *force* kills it first."""
-        assert container_id, "the folder of no container is that of all"
+        assert container_id, "the directory of no container is that of all"
         record = self.table.records.get(container_id)
         if record is None:
             # Also one that is not in the table: its id is enough to find its folders.

@@ -268,7 +268,7 @@ def check(places: Places) -> None:
         is_daemon = "daemon" in command[:4] or "swarmlet.daemon" in command[:4]
         if is_daemon and (theirs := places_in(settings_of(command))) != places:
             raise InstallError(
-                "the daemon that runs here has other folders: add\n"
+                "the daemon that runs here has other directories: add\n"
                 f"  --state-dir {theirs.state_dir} --run-dir {theirs.run_dir} "
                 f"--cgroup-parent {theirs.cgroup_parent}"
             )

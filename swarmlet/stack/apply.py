@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 COMPLETED = "service_completed_successfully"
 WAITED = ("service_healthy", COMPLETED)
 PAUSED = ("paused", "rollback_paused")
-IN_PART = "The deployment is not finished; deploy it again to go on."
+IN_PART = "The deployment is not finished; deploy it again to continue."
 #: What the daemon says of a port that another service has.
 PORT_TAKEN = "is already published by service"
 #: And of what another client has created since we looked.

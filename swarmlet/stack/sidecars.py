@@ -108,14 +108,14 @@ def tell_left_out(spot: Spot, partner: Spot, spec: Document) -> None:
         is_asked = spot.at(key).text().startswith(SERVICE)
         if kind in spec["Swarmlet"]["Shares"] and not is_asked and not comes_first:
             spot.at(key).remark(
-                f"is {SERVICE}{name} here, too: what one side car shares with {name}, all do"
+                f"is {SERVICE}{name} here, too: what one sidecar shares with {name}, all do"
             )
     has_resolver = partner.at("network_mode").text() not in ("host", "none")
     if has_resolver and spot.at("dns").texts() not in ([], partner.at("dns").texts()):
         spot.at("dns").remark(f"is left out: that of {name} holds for all of its task")
     if partner.at("runtime").text() in MACHINES and not spot.at("runtime"):
         spot.at("runtime").remark(
-            f"is not that of {name}: this side car runs outside its virtual machine, on the node's "
+            f"is not that of {name}: this sidecar runs outside its virtual machine, on the node's "
             "kernel and with the node's users"
         )
 
@@ -132,7 +132,7 @@ def join(spec: Document, name: str, companion: Document, spot: Spot) -> None:
     restart = policy.get("Condition", "on-failure" if written.get("Init") else "any")
     if policy.keys() - {"Condition"}:
         (spot.at("deploy", "restart_policy") or spot.at("restart")).remark(
-            "only the condition holds: a side car has no delay or limit of restarts of its own"
+            "only the condition holds: a sidecar has no delay or limit of restarts of its own"
         )
     own.setdefault("Containers", []).append({**written, "Restart": restart})
     shared = {value for key, value in SHARED.items() if spot.at(key).text().startswith(SERVICE)}

@@ -129,8 +129,8 @@ def _kept_here(client: Client, stack: Stack, note: Note) -> Stack:
     if len(client.get("/nodes")) > 1:
         names = ", ".join(stack.bound)
         note(
-            f"{names}: kept on this node, which has the folders beside the file; use volumes, or "
-            "write deploy.placement.constraints, to have it otherwise"
+            f"{names}: kept on this node, which has the directories beside the file; use volumes, "
+            "or write deploy.placement.constraints, to have it otherwise"
         )
     return replace(stack, services=services)
 

@@ -218,5 +218,5 @@ def configure(preset: str, overrides: Mapping[str, Any]) -> Config:
         raise ValueError(f"{preset!r} is not one of the presets {', '.join(PRESETS)}")
     unknown = sorted(set(overrides) - {field.name for field in dataclasses.fields(Config)})
     if unknown:
-        raise ValueError(f"no such knob: {', '.join(unknown)}")
+        raise ValueError(f"no such gossip setting: {', '.join(unknown)}")
     return dataclasses.replace(PRESETS[preset], **overrides)

@@ -142,7 +142,9 @@ def _read(preset: str, knobs: Mapping[str, str]) -> dict[str, float]:
         raise ValueError(f"{preset!r} is not one of the presets {', '.join(PRESETS)}")
     unknown = sorted(set(knobs) - set(BOUNDS))
     if unknown:
-        raise ValueError(f"no such knob: {', '.join(unknown)}; there are {', '.join(BOUNDS)}")
+        raise ValueError(
+            f"no such gossip setting: {', '.join(unknown)}; there are {', '.join(BOUNDS)}"
+        )
     return {name: _read_knob(name, text) for name, text in knobs.items() if text}
 
 

@@ -79,7 +79,7 @@ def names(journal: Journal) -> set[str]:
 def test_a_full_disk_refuses_whole_transactions_and_takes_them_later(journal: Journal) -> None:
     journal.store_assignment(Assignment(index=1), put("a"))
     fill(journal)
-    with pytest.raises(JournalRefused, match="make room"):
+    with pytest.raises(JournalRefused, match="free space"):
         journal.store_assignment(Assignment(index=2), put("b"))
     assert names(journal) == {"a"}
     make_room(journal)

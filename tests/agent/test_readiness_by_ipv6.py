@@ -65,7 +65,13 @@ def container(monkeypatch: pytest.MonkeyPatch) -> Iterator[Container]:
 @pytest.mark.parametrize(
     ("has_ipv6", "at", "ipv4_after", "ready_at", "ending"),
     [
-        (True, "::", math.inf, OPENS_AT + PATIENCE_WITH_IPV6, "nothing listens by IPv4 on port 80"),
+        (
+            True,
+            "::",
+            math.inf,
+            OPENS_AT + PATIENCE_WITH_IPV6,
+            "nothing listens over IPv4 on port 80",
+        ),
         (True, "::", 1, OPENS_AT + 1, "started"),
         (True, "::1", math.inf, PATIENCE, "nothing listens on port 80"),
         (False, "::", math.inf, PATIENCE, "nothing listens on port 80"),

@@ -172,7 +172,7 @@ async def test_failed_task_shows_its_error_and_its_last_words(docker: Docker) ->
     )
     docker.fake.cluster.end_task(task.id, outcome)
     text = await docker.run("service ps --no-trunc web")
-    assert "task: non-zero exit (127); its last words: sh: httpd: not found" in text
+    assert "task: non-zero exit (127); last log line: sh: httpd: not found" in text
 
 
 async def test_what_is_not_built_is_refused_by_name(docker: Docker) -> None:

@@ -385,7 +385,11 @@ async def test_bad_archives_and_names_are_refused(api: Api) -> None:
         ("/images/load", b"garbage" * 500, "error"),
         ("/images/create?fromSrc=-&repo=box", b"garbage" * 500, "not a tar archive"),
         ("/images/create?fromSrc=-&repo=BIG", rootfs(), "capitals"),
-        ("/images/create?fromImage=x&platform=linux/vax", b"", "this processor is not known"),
+        (
+            "/images/create?fromImage=x&platform=linux/vax",
+            b"",
+            "this CPU architecture is not known",
+        ),
         ("/images/create?fromImage=x&platform={", b"", "platform: "),
         ('/images/create?fromImage=x&platform={"os":' + "[" * 12_000, b"", "platform: "),
         ("/images/create", b"", "name of the image is missing"),

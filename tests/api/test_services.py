@@ -411,7 +411,7 @@ async def test_networks_that_cannot_be_are_refused_by_path(api: Api) -> None:
         ({"EnableIPv4": False, "EnableIPv6": True, "Ingress": True}, "ingress network has IPv4"),
         ({"Scope": "local"}, "Scope: 'local'"),
         ({"IPAM": {"Config": [{"Subnet": "224.1.0.0/24"}]}}, "has multicast addresses"),
-        ({"IPAM": {"Config": [{"Subnet": "::ffff:a00:0/120"}]}}, "stand for those of IPv4"),
+        ({"IPAM": {"Config": [{"Subnet": "::ffff:a00:0/120"}]}}, "stand for IPv4 addresses"),
         ({"Driver": "bridge", "IPAM": {"Config": [{"Subnet": "fe80::/64"}]}}, "has link-local"),
         ({"EnableIPv6": True, "Options": {MTU_OPTION: "600"}}, "too little for IPv6"),
         ({"Driver": "macvlan", "Options": {"parent": "lo"}}, "lo is not on a LAN"),

@@ -89,7 +89,7 @@ async def test_each_end_is_a_row_of_its_own(api: Api) -> None:
     assert len({present["ID"], *(row["ID"] for row in past)}) == 3
     for row, number in zip(past, (1, 0), strict=True):
         assert (row["DesiredState"], row["Status"]["State"]) == ("shutdown", "failed")
-        assert row["Status"]["Err"] == "task: non-zero exit (1); its last words: no such file"
+        assert row["Status"]["Err"] == "task: non-zero exit (1); last log line: no such file"
         status = row["Status"]["ContainerStatus"]
         assert (status["ContainerID"], status["ExitCode"]) == (f"{id_}.{number}", 1)
         assert (await api.call("GET", f"/tasks/{row['ID'][:12]}")).json == row

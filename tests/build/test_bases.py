@@ -59,7 +59,7 @@ async def test_named_contexts_stand_for_images_and_stages(yard: Yard, tmp_path: 
     nothing = {"busybox": "docker-image://scratch"}
     image = await yard.build("FROM busybox\nCOPY a /\n", {"a": "1"}, contexts=nothing)
     assert len(image.manifest.layers) == 1
-    with pytest.raises(BuildError, match="none is not a folder"):
+    with pytest.raises(BuildError, match="none is not a directory"):
         await yard.build("FROM lib\n", contexts={"lib": f"local:{tmp_path}/none"})
 
 

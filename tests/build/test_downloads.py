@@ -135,7 +135,7 @@ def test_context_is_a_tar_a_dockerfile_or_a_repository(
         folder.mkdir(parents=True)
         assert fileops.fetch_context(link, str(folder)) == text
         assert sorted(path.name for path in folder.iterdir()) == names
-    for wrong, complaint in (("#v2", "v2"), ("#v1:../..", "has no folder")):
+    for wrong, complaint in (("#v2", "v2"), ("#v1:../..", "has no directory")):
         folder = tmp_path / wrong[:3] / complaint[:2]
         folder.mkdir(parents=True)
         with pytest.raises(BuildError, match=complaint):

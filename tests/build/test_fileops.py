@@ -304,7 +304,7 @@ def test_folder_is_made_where_a_link_leads(context: Path, disk: Stored) -> None:
     (Path(disk.layers[0]) / "gone").symlink_to("usr/../opt/new")
     assert copy(context, disk, "a.txt", target="/gone/in/") == ["opt/new/in/a.txt"]
     (Path(disk.layers[0]) / "loop").symlink_to("loop")
-    with pytest.raises(BuildError, match="/loop cannot be a folder"):
+    with pytest.raises(BuildError, match="/loop cannot be a directory"):
         copy(context, disk, "a.txt", target="/loop/")
 
 

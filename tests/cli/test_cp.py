@@ -102,7 +102,7 @@ def test_of_a_root_no_folder_loses_its_name(tmp_path: Path) -> None:
 
 def test_a_name_with_a_slash_behind_it_is_for_folders_alone(tmp_path: Path) -> None:
     unpack(archive(("d", tarfile.DIRTYPE, "")), str(tmp_path), "new/", keep_owners=False)
-    with pytest.raises(Failure, match="other: there is no such folder"):
+    with pytest.raises(Failure, match="other: there is no such directory"):
         unpack(archive(("f", tarfile.REGTYPE, "")), str(tmp_path), "other/", keep_owners=False)
     assert os.listdir(tmp_path) == ["new"]
 

@@ -62,12 +62,12 @@ def test_what_a_node_has_found_is_told_while_others_still_look(
 ) -> None:
     fault = {"Network": "shop", "To": "db", "Hop": "container", "Advice": "it has ended"}
     found = {
-        "h1": ({"Ways": 9, "Faults": [], "Notes": ["a note"]}, "9 ways tried, all work"),
+        "h1": ({"Ways": 9, "Faults": [], "Notes": ["a note"]}, "9 paths tested, all work"),
         "h2": ({"Ways": 0, "Faults": []}, "nothing to try"),
         "h3": ({"Ways": 1, "Faults": []}, "one way tried, it works"),
         "h4": ({"Ways": 1, "Faults": [fault]}, "one way tried, it does not work"),
-        "h5": ({"Ways": 5, "Faults": [fault]}, "5 ways tried, one does not work"),
-        "h6": ({"Ways": 5, "Faults": [fault, fault]}, "5 ways tried, 2 do not work"),
+        "h5": ({"Ways": 5, "Faults": [fault]}, "5 paths tested, one does not work"),
+        "h6": ({"Ways": 5, "Faults": [fault, fault]}, "5 paths tested, 2 do not work"),
     }
     told = []
 

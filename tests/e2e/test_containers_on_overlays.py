@@ -260,7 +260,7 @@ async def test_a_node_that_leaves_gives_the_addresses_of_its_containers_back() -
         assert (await inspect()).stdout == "10.9.0.200 10.9.0.200\n"
 
         await h2.run("ip", "link", "set", "eth0", "down")
-        await eventually(partial(is_named, h2, "own card is down"), within=90)
+        await eventually(partial(is_named, h2, "network interface is down"), within=90)
 
 
 async def is_named(host: Host, cause: str) -> bool:

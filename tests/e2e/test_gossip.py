@@ -29,7 +29,9 @@ async def test_settings_and_keys_change_while_it_runs_and_everybody_hears_of_it(
             await _wait_logged(host, "gossip configured preset=fast")
         refused = await h1.run("swarmlet", "update", "--gossip-set", "helper=2", check=False)
         assert refused.code == 1
-        assert refused.stderr.startswith("swarmlet: gossip_knobs: no such knob: helper; there are ")
+        assert refused.stderr.startswith(
+            "swarmlet: gossip_knobs: no such gossip setting: helper; there are "
+        )
 
         await h1.run("swarmlet", "update", "--rotate-gossip-key")
         await _wait_logged(h1, "gossip key switched epoch=2")

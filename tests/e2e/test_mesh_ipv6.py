@@ -141,7 +141,7 @@ async def test_a_server_of_ipv6_sees_its_clients_and_others_still_answer() -> No
                 assert "." in await eventually(partial(seen, s, host, port))
         said = (await h1.run("swarmlet", "net", "check")).stderr
         await _a_firewall_of_any_kind_is_found_by_trying(s, h2)
-        assert "h2 to h1 by IPv6: 3 ways tried, all work" in said
+        assert "h2 to h1 over IPv6: 3 paths tested, all work" in said
         await _flushed_local_routes_come_back(s, h2)
         await _what_is_in_the_way_is_named(s, h2)
         for host in h2, h1:

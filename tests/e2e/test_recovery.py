@@ -136,7 +136,7 @@ async def test_the_second_of_two_managers_notices_that_the_first_is_gone_and_tak
         await eventually(h2.container_pids, until=lambda pids: not pids)
 
         await h1.heal()  # it was not lost after all, and has led all the while
-        await eventually(lambda: info(h1), until=lambda now: "goes on at h2" in now["Error"])
+        await eventually(lambda: info(h1), until=lambda now: "is now at h2" in now["Error"])
         assert not (await info(h2))["Error"]
         await h2.stop_daemon()  # h1 does not need it to remember
         await h1.stop_daemon()

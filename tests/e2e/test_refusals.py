@@ -206,7 +206,7 @@ async def test_a_full_disk_stops_the_answers_and_room_brings_them_back() -> None
         await h2.wait_ready()
         await s.join(h2, "worker")
         await h1.run("swarmlet", "node", "promote", "h2")
-        await eventually(lambda: h2.api("GET", "/info"), until=lambda a: b"make room" in a.body)
+        await eventually(lambda: h2.api("GET", "/info"), until=lambda a: b"free space" in a.body)
         await h2.run("mount", "-o", "remount,size=64m", disk)
         listing = ("swarmlet", "node", "ls", "--format", "{{.Hostname}} {{.ManagerStatus}}")
         await eventually(lambda: h1.run(*listing), until=lambda d: "h2 Reachable" in d.stdout)

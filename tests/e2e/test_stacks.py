@@ -295,7 +295,7 @@ async def test_the_words_of_an_init_container_that_fails_are_shown_once(tmp_path
     (tmp_path / "pods/a.yaml").write_text(f"{{kind: Pod, metadata: {{name: a}}, spec: {{{pod}}}}}")
     async with swarm(workers=0) as s:
         apply = partial(s.first.run, "swarmlet", "apply", "-f", str(tmp_path), check=False)
-        assert "-R also reads the folders in it" in (await apply()).stderr
+        assert "-R also reads the directories in it" in (await apply()).stderr
         await apply("-R")
         await eventually(
             lambda: s.tasks("default_a"),

@@ -45,7 +45,7 @@ async def test_each_end_is_listed_and_its_log_is_read_also_after_a_power_cut() -
         codes = [row["Status"]["ContainerStatus"]["ExitCode"] for row in await past()]
         assert codes == [3, 3]
         listed = (await h1.run("docker", "service", "ps", "--no-trunc", "web")).stdout
-        assert listed.count("task: non-zero exit (3); its last words: life") == 2, listed
+        assert listed.count("task: non-zero exit (3); last log line: life") == 2, listed
         await eventually(lambda: log_of("web"), until=lambda log: len(log) == 3)
         (image,) = json.loads((await h2.api("GET", "/images/json")).body)
         assert image["Swarmlet"]["UsedBy"] == ["web.1"]

@@ -93,7 +93,7 @@ async def test_what_cannot_be_is_said() -> None:
         await b.docker("run", "--rm", "-v", "site:/var/www", "busybox", "true")
         mount = "type=volume,source=site,target=/x,volume-opt=type=tmpfs,volume-opt=device=tmpfs"
         said = await b.refused("run", "--mount", mount, "busybox", "true", code=125)
-        assert "volume site is on this node already, a folder with files" in said
+        assert "volume site is on this node already, a directory with files" in said
 
 
 async def test_a_volume_is_saved_and_made_again() -> None:

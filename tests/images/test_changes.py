@@ -94,7 +94,7 @@ def test_instruction_changes_its_field_alone(change: str, field: str, expected: 
         ("EXPOSE http", "is not a port"),
         ("EXPOSE 1-70000", "not a range"),
         ("EXPOSE 1-60000 1-60000", "more than 65535 ports"),
-        ('WORKDIR ""', "name of the folder is empty"),
+        ('WORKDIR ""', "name of the directory is empty"),
         ("USER a b", "one argument is wanted, 2 are there"),
         ("STOPSIGNAL !", "not a signal"),
         ("STOPSIGNAL SIGFOO", "not a signal"),

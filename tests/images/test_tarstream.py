@@ -150,7 +150,7 @@ def header(**fields: bytes) -> bytearray:
         (header(type=b"x", size=b"100"), "middle of an extended header"),
         (header(type=b"x", size=b"77777777777"), "1048576 are allowed"),
         (header(type=b"L", size=b"\x80" + b"\0" * 3 + b"\x7f" * 8), "extended header of"),
-        (bytes(512) + header(), "goes on behind its end"),
+        (bytes(512) + header(), "has data after its end"),
         (bytes(1024) + b"anything", None),
         (b"", None),
         (header(size=b"1") + b"x", None),  # as docker's client sends a Dockerfile that it adds

@@ -313,7 +313,7 @@ async def test_a_container_with_a_terminal_later_limits_and_groups_of_its_own(la
         await supervisor.update("c", Resources(pids_max=2))
         argv = [sys.executable, "-m", "swarmlet.runtime.audit.command", *words]
         done = await trio.run_process(argv, capture_stderr=True, check=False)
-        assert b"no room for the processes of an audit" in done.stderr
+        assert b"no capacity for the processes of an audit" in done.stderr
 
 
 @pytest.mark.level4

@@ -136,7 +136,7 @@ def test_the_runtimes_of_a_host(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) 
     assert programs.find("crun") == programs.find(f"{tmp_path}/crun") == f"{tmp_path}/crun"
     assert programs.users_refused("") == programs.users_refused("crun") == ""
     assert programs.users_refused("mine") == "mine joins none (crun and runc do)"
-    assert "has users of its own" in programs.users_refused("vm")
+    assert "has its own users" in programs.users_refused("vm")
     assert [bool(notices(name)) for name in ("vm-emulated", "vm", "")] == [True, False, False]
     with pytest.raises(SpecError, match="no 'kata' on this host; there are swarmlet, broken, crun"):
         programs.find("kata")

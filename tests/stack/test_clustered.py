@@ -84,4 +84,4 @@ def test_true_fields_are_not_taken_for_misspelt_ones(text):
 def test_suspending_a_job_says_that_it_does_not_stop_the_one_that_runs():
     earlier = Earlier(services={"default_web": one(workload("Job"))})
     _, (said,) = read(workload("Job", suspend=True), earlier)
-    assert "default_web of an earlier apply goes on" in said
+    assert "default_web of an earlier apply stays" in said

@@ -182,7 +182,7 @@ def test_a_group_alone_leaves_the_user_of_the_image() -> None:
 def test_what_has_written_its_files_as_root_stays_root() -> None:
     first, _ = applied(workload(pod="securityContext: {runAsUser: 0, runAsGroup: 1000}"))
     again, said = applied(GROUP, first)
-    assert (again, "goes on as root" in said) == (first, True)
+    assert (again, "keeps running as root" in said) == (first, True)
 
 
 @pytest.mark.parametrize("user", ["me:1000", "root:1000", ":1000"])

@@ -27,7 +27,7 @@ SAID = {
     "services: {web: {image: a, ports: ['80:x']}}": "compose.yaml:1: services.web.ports[0]: "
     "'x' is not a port; a port is a number up to 65535",
     "services:\n  web:\n    image: a\n    cpuset: '1'": "compose.yaml:4: "
-    "services.web.cpuset: tasks are not bound to processors; write cpus",
+    "services.web.cpuset: tasks are not pinned to CPUs; write cpus",
     "services: {web: {image: a, volumes: ['data:/d']}}": "compose.yaml:1: "
     "services.web.volumes[0]: there is no volume 'data' at the end of the file, where "
     "`volumes:` lists them; there are none",

@@ -140,7 +140,7 @@ def test_configure() -> None:
     assert configure("lan", {}) == LAN
     with pytest.raises(ValueError, match="not one of the presets lan, fast, wan, edge"):
         configure("lann", {})
-    with pytest.raises(ValueError, match="no such knob: helper"):
+    with pytest.raises(ValueError, match="no such gossip setting: helper"):
         configure("lan", {"helper": 5})
 
 

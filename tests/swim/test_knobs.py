@@ -55,8 +55,8 @@ def test_a_shorter_probe_period_takes_ack_timeout_with_it_unless_that_is_set() -
         ("lan", {"helpers": "²"}, "not a whole number"),
         ("lan", {"helpers": "9" * 4000}, "not a whole number"),
         ("lan", {"helpers": "1000000"}, "helpers: 1000000 is more than 20"),
-        ("lan", {"speed": "2"}, "no such knob: speed; there are probe_period, "),
-        ("lan", {"speed": ""}, "no such knob: speed"),
+        ("lan", {"speed": "2"}, "no such gossip setting: speed; there are probe_period, "),
+        ("lan", {"speed": ""}, "no such gossip setting: speed"),
         (
             "lan",
             {"ack_timeout": "1s"},
@@ -83,5 +83,5 @@ def test_a_log_may_hold_what_is_refused_now() -> None:
     assert (bent.helpers, bent.probe_period, bent.gossip_period) == (20, 3000, 1)
     knobs = {"ack_timeout": "2s", "probe_period": "1.25s"}
     assert bend_settings("edge", knobs).config.ack_timeout == 11
-    with pytest.raises(ValueError, match="no such knob: speed"):
+    with pytest.raises(ValueError, match="no such gossip setting: speed"):
         bend_settings("lan", {"speed": "2"})

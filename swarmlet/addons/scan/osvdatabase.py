@@ -42,7 +42,7 @@ def read_for(place: str, contents: Contents, newest: dict[str, date]) -> Iterato
     """Yield what *place* has about the packages of an image, as read_records()."""
     # An image without packages needs no records, but a misspelt place should not look like a scan.
     if not place.startswith(WEB) and not Path(place).is_dir():
-        raise ExportError(f"{place} is not a folder: it should hold the export of osv.dev")
+        raise ExportError(f"{place} is not a directory: it should hold the export of osv.dev")
     ecosystems, names = set(), set()
     for package in contents.packages:
         if ecosystem := ecosystem_of(package, contents.distribution):

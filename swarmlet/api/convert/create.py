@@ -254,7 +254,7 @@ def _read_rest(host: Fields) -> dict[str, str | int]:
         raise SpecError(host.at("Isolation"), f"{isolation!r}: exists on Windows only")
     driver = shown["VolumeDriver"] = host.text("VolumeDriver")
     if driver not in ("", "local"):
-        reason = "volumes are folders of this host: the only driver is local"
+        reason = "volumes are directories of this host: the only driver is local"
         raise SpecError(host.at("VolumeDriver"), f"{driver!r}: {reason}")
     discarded_of_host(host)  # create_container() tells of it
     return shown

@@ -41,7 +41,7 @@ SPECIAL = {
     ip_network("fe80::/10"): "link-local addresses",
     ip_network("127.0.0.0/8"): "loopback addresses",
     ip_network("::1/128"): "the loopback address",
-    ip_network("::ffff:0:0/96"): "addresses that stand for those of IPv4",
+    ip_network("::ffff:0:0/96"): "addresses that stand for IPv4 addresses",
 }
 
 #: What `GET /networks?asked=true` adds: IPAM without what the swarm has chosen.
@@ -193,7 +193,7 @@ def read_ipam(fields: Fields | None, *, has_ipv4: bool = True) -> Ipam:
     if not has_ipv4 and (
         pools.get(False, Pool()) != Pool() or any(":" not in one.subnet for one in more)
     ):
-        raise SpecError(fields.at("Config"), "the network has no IPv4: give addresses of IPv6")
+        raise SpecError(fields.at("Config"), "the network has no IPv4: give IPv6 addresses")
     own = pools.get(not has_ipv4, Pool())
     ipv6 = pools.get(True) if has_ipv4 else None
     return Ipam(

@@ -147,7 +147,7 @@ def error_of(seen: Observation) -> str:
     last = last_words(seen.log_tail)
     if not last or last in seen.error or seen.state not in (TaskState.FAILED, TaskState.SHUTDOWN):
         return seen.error
-    return f"{seen.error}; its last words: {last[:ERROR_LINE_CHARACTERS]}"
+    return f"{seen.error}; last log line: {last[:ERROR_LINE_CHARACTERS]}"
 
 
 def _write_status(task: Task, seen: Observation, fault: str) -> dict[str, Any]:

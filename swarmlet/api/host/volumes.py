@@ -218,7 +218,7 @@ async def _receive_volume(call: Call) -> Response:
                 raise ApiError(
                     409,
                     f"volume {name} holds files already: remove it with `swarmlet volume rm`, or "
-                    "restore to another name; on a new disk, remove the folder lost+found",
+                    "restore to another name; on a new disk, remove the directory lost+found",
                 )
             devices = await archives.receive_volume(folder, call.request.body.receive)
     except BaseException:

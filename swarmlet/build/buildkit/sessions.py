@@ -76,7 +76,7 @@ class ClientStore:
         except Status as status:
             if status.code == Code.NOT_FOUND:
                 return None
-            raise RegistryError(f"the client's folder cannot be used: {status}") from status
+            raise RegistryError(f"the client's directory cannot be used: {status}") from status
         return int(content["InfoResponse"].FromString(answer).info.size)
 
     async def find(self, digest: str, tag: str) -> Descriptor:

@@ -275,7 +275,9 @@ def _inside_out(
     No link is followed and no mount is entered. Raises Invalid.
     """
     if depth > DEPTH_MAX:
-        raise Invalid(f"cannot replace {entry.name!r}: its folders are too deep; remove it first")
+        raise Invalid(
+            f"cannot replace {entry.name!r}: its directories are too deep; remove it first"
+        )
     try:
         if is_mounted(parent, name):
             raise Invalid(f"cannot replace {entry.name!r}: {name!r} is mounted in it")

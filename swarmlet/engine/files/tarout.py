@@ -208,7 +208,7 @@ def _check_left_out(failure: OSError, shown: str, complete: bool) -> None:
 def check_depth(path: str, depth: int) -> None:
     """Raises Invalid: what lies deeper is not left out in silence."""
     if depth > DEPTH_MAX:
-        raise Invalid(f"{path[:60]}…: folders are nested deeper than {DEPTH_MAX}")
+        raise Invalid(f"{path[:60]}…: directories are nested deeper than {DEPTH_MAX}")
 
 
 def header_of(shown: str, found: os.stat_result, owners: Owners = HOST_OWNERS) -> tarfile.TarInfo:

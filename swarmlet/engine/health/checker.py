@@ -166,7 +166,7 @@ async def follow_health(
                 changed(verdict.health)
             if until_unhealthy and verdict.health is Health.UNHEALTHY:
                 return reason_of(verdict.code, verdict.output)
-    raise AssertionError("a health check goes on for ever")
+    raise AssertionError("a health check never ends")
 
 
 async def watch_health(

@@ -95,7 +95,7 @@ def subnet_beside(asked: str, taken: Mapping[IPNetwork, str]) -> IPNetwork:
             raise Invalid(f"invalid subnet {asked}: it should be {whole}") from exc
         raise Invalid(f"subnet {asked!r}: {exc}; write for example 172.20.0.0/16") from exc
     if subnet.version != 4:
-        raise Invalid(f"subnet {asked} is of IPv6, which needs --ipv6")
+        raise Invalid(f"subnet {asked} is an IPv6 subnet, which needs --ipv6")
     for other, name in taken.items():
         if other.version == subnet.version and subnet.overlaps(other):
             raise Forbidden(

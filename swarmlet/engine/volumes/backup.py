@@ -118,7 +118,7 @@ def _check_room(scratch: Path, size: int) -> None:
     disk = os.statvfs(scratch)
     reserve = min(disk.f_blocks * disk.f_frsize // 10, RESERVE_MAX)
     if disk.f_bavail * disk.f_frsize < size + reserve:
-        raise NoRoom(errno.ENOSPC, f"the disk of {scratch.parent} has no room for a copy of it")
+        raise NoRoom(errno.ENOSPC, f"the disk of {scratch.parent} has no space for a copy of it")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -226,7 +226,7 @@ async def send_backup(
         except NoRoom as exc:
             if writers_of(supervisor, data) and not may_pause_throughout:
                 raise Conflict(
-                    f"it is in use, and {exc.strerror}: make room, or give --pause to "
+                    f"it is in use, and {exc.strerror}: free some space, or give --pause to "
                     "keep its containers paused for the whole backup"
                 ) from None
     await _while_paused(supervisor, data, partial(archives.send_volume, data), send)

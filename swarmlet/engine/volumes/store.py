@@ -138,7 +138,7 @@ class Volumes:
             text = f"volume {name} is on this node already, with other options"
             raise BadVolume(f"{text}: use another name, or remove it with `volume rm`")
         if known is not None and _holds_something(self.data(name)):
-            text = f"volume {name} is on this node already, a folder with files"
+            text = f"volume {name} is on this node already, a directory with files"
             raise BadVolume(f"{text}: use another name, or move them away from {self.data(name)}")
         record = VolumeRecord(
             name=name,
@@ -314,5 +314,5 @@ def check_name(name: str) -> None:
     if not NAME.match(name) or name.endswith(GOING):
         raise BadVolume(
             f"{name!r} is not a name for a volume: letters, digits, '_', '.' and '-', at most 200; "
-            "a folder of the host is given by its whole path"
+            "a directory of the host is given by its whole path"
         )

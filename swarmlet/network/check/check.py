@@ -71,7 +71,7 @@ async def notes_on_ipv6(
         return []
     if overlap := host.surroundings.overlap:
         return [
-            f"clients of IPv6 are proxied: the ingress network overlaps this host's {overlap}; "
+            f"IPv6 clients are proxied: the ingress network overlaps this host's {overlap}; "
             "make it again with another subnet"
         ]
     chains: list[str] = []
@@ -79,7 +79,7 @@ async def notes_on_ipv6(
         with suppress(OSError):  # the check of the kernel has said so
             chains = await trio.to_thread.run_sync(lambda: shut_to_ipv6(open_nft(), NAMING.links))
     return [
-        f"clients of IPv6 may not reach published ports: {chain} drops by default; "
+        f"IPv6 clients may not reach published ports: {chain} drops by default; "
         f"let it forward from and to {NAMING.ingress_link}"
         for chain in chains
     ]
@@ -177,7 +177,7 @@ class NetCheck:
             # Nodes need no IPv6 between them.
             return Checked(0, (), (f"{address} answers neither at published ports nor to pings",))
         advice = (
-            f"if it works by IPv4, let the firewall there forward IPv6 from and to "
+            f"if it works over IPv4, let the firewall there forward IPv6 from and to "
             f"{NAMING.ingress_link}, and take in what is redirected (`ct status dnat accept`)"
         )
         for port, failure in sorted(failures.items()):
@@ -324,7 +324,7 @@ class NetCheck:
             if failure == REFUSED:
                 cause = "its daemon does not run, or it has left the swarm (then `node rm` it)"
             elif await trio.to_thread.run_sync(is_unplugged, node.address):
-                cause = "this host's own card is down, or its cable is out"
+                cause = "this host's network interface is down, or its cable is out"
             elif needs_detour(node) and (relay := self._relay_to(vtep)):
                 cause = (
                     f"it is off, or {relay.name}, which relays between the two routers, does not: "
@@ -514,8 +514,9 @@ class NetCheck:
         if await loses_checksums(source, address):
             node = self._nodes.get(vtep)
             advice = (
-                "pings arrive, but TCP and UDP are lost: this host's card, or NAT on the way, gets "
-                "their checksums wrong. Run `ethtool -K INTERFACE tx off` on this host"
+                "pings arrive, but TCP and UDP are lost: this host's network interface, or NAT "
+                "on the way, gets their checksums wrong. Run `ethtool -K INTERFACE tx off` on this "
+                "host"
             )
             self._fault(network.name, node.name if node else vtep, "checksums", advice)
 
@@ -581,7 +582,7 @@ class NetCheck:
                     "scale down a service that publishes ports"
                 )
             elif any(p.port == port and p.backends_ipv6 for p in self._topology.published_ports):
-                advice = "its tasks listen by IPv6 alone, or a program there has the port"
+                advice = "its tasks listen only on IPv6, or a program there has the port"
             self._fault("", f"{node.name}:{port}", "published port", f"{failure}: {advice}")
 
 

@@ -284,7 +284,7 @@ def converse(
     if "found" not in answer:
         steps = [*made.birth, *made.launch] if made is not None else []
         if answer["errno"] == errno.EAGAIN:
-            text = "the container has no room for the processes of an audit"
+            text = "the container has no capacity for the processes of an audit"
             raise RuntimeFailure(container_id, text, advice="raise its limit, or pause it first")
         if answer["step"] < len(steps):
             step = steps[answer["step"]]

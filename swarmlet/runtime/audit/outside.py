@@ -85,7 +85,7 @@ def examine(look: Look) -> list[Finding]:
     shared_views = [place for kind, place in VIEWS if kind in hosts]
     given = reach.folders(look.mounted, look.state_dir, shared_views)
     why = f"mounted: {', '.join(given)}" if given else "none that hands it over"
-    add("folders", "folders of the host", not given, why)
+    add("folders", "directories of the host", not given, why)
     sockets = reach.sockets(look.mounted)
     why = f"mounted: {', '.join(sockets)}" if sockets else "none is mounted"
     add("sockets", "sockets of the host's daemons", not sockets, why)

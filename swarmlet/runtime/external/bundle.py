@@ -100,10 +100,10 @@ def check(spec: ContainerSpec) -> None:
         (
             "namespaces.pid",
             own and namespaces.pid != "private",
-            "joining other processes with users of its own",
+            "joining other processes with a user namespace",
         ),
         # It is written as a sysctl, which only the host's root may.
-        ("domainname", own and bool(spec.domainname), "a domain name with users of its own"),
+        ("domainname", own and bool(spec.domainname), "a domain name with a user namespace"),
         ("namespaces.time", namespaces.time != "host", "a time namespace"),
         ("process.landlock", bool(spec.process.landlock), "Landlock"),
     ]

@@ -71,7 +71,7 @@ class Programs:
     def users_refused(self, name: str) -> str:
         """Return why containers of the runtime *name* cannot have their own; "" if they can."""
         if name in MACHINES and name not in self._configured:
-            return "a virtual machine has users of its own without it"
+            return "a virtual machine has its own users without it"
         program = os.path.basename(self.find(name))
         known = program in ("", *WITH_USERS)
         return "" if known else f"{name} joins none ({' and '.join(WITH_USERS)} do)"

@@ -479,7 +479,7 @@ def shown(document: dict[str, Any]) -> str:
 def usage() -> str:
     lines = [f"  {name:9s} {text}" for name, text in ABOUT.items()]
     return "\n".join(
-        ["swarmlet-oci [--root FOLDER] [--log FILE] COMMAND [OPTIONS] ...", "", *lines]
+        ["swarmlet-oci [--root DIRECTORY] [--log FILE] COMMAND [OPTIONS] ...", "", *lines]
     )
 
 

@@ -488,7 +488,7 @@ def check_root() -> None:
 
 def check_host(config: Config) -> None:
     if not os.path.isdir(config.root):
-        raise SpecError("root.path", f"{config.root} is not a folder")
+        raise SpecError("root.path", f"{config.root} is not a directory")
     names = ("pid", "network", "ipc", "uts", "user", "cgroup")
     paths = [(name, getattr(config.namespaces, name)) for name in names]
     for name, path in (*paths, ("time", config.time)):

@@ -213,7 +213,7 @@ def prepare(
         if "/" not in program:
             text = (
                 "this node has no engine for WebAssembly modules; install the package, "
-                f"{package()}, or the program wasmtime in a folder of the daemon's PATH"
+                f"{package()}, or the program wasmtime in a directory of the daemon's PATH"
             )
         raise LaunchError(errno.ENOENT, text, paths[0])
     copy = copy_of(os.path.realpath(path), f"{os.path.dirname(folder)}/wasmtime")

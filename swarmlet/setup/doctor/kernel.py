@@ -45,10 +45,10 @@ FEATURES: dict[str, tuple[str, str, bool]] = {
     ),
     "overlayfs": (
         "the layers of images",
-        "modprobe overlay, and a state folder on ext4, xfs or btrfs: not NFS, not an overlay",
+        "modprobe overlay, and a state directory on ext4, xfs or btrfs: not NFS, not an overlay",
         False,
     ),
-    "veth": ("the network card of a task", "modprobe veth", False),
+    "veth": ("the network interface of a task", "modprobe veth", False),
     "bridge": ("tasks of one network on one host", "modprobe bridge", False),
     "vxlan": ("tasks of one network on many hosts", "modprobe vxlan", False),
     "nftables": (

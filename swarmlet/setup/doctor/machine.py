@@ -194,7 +194,7 @@ def tools() -> list[Finding]:
 
 def answering(daemon: Daemon) -> list[Finding]:
     """A finding if a daemon is there and does not answer."""
-    fix = "see `journalctl -u swarmlet`, then `systemctl restart swarmlet`; containers go on"
+    fix = "see `journalctl -u swarmlet`, then `systemctl restart swarmlet`; containers keep running"
     if daemon.silence in (None, NOT_TRIED):
         return []
     return [feature(NETWORK, "daemon", daemon.silence, why="every command", fix=fix)]
@@ -364,7 +364,7 @@ def disk(folder: Path, kind: str, free_bytes: int, free_inodes: int, flush: floa
         "flush",
         None if flush <= FLUSH_GOOD_SECONDS else f"{flush * 1000:.0f} ms",
         why="a manager's answers, which wait until its log is on the disk",
-        fix="let this node be a worker, or give it a better disk or card",
+        fix="let this node be a worker, or give it a better disk or SD card",
         optional=True,
         detail=f"{flush * 1000:.1f} ms",
     )

@@ -67,7 +67,7 @@ def forwarding(group: str, card: str) -> Iterator[Finding]:
                 group,
                 f"card {card}",
                 "forwarding is switched off for it",
-                why="the way out of containers, and the way in to published ports",
+                why="outbound traffic of containers, and published ports",
                 fix=f"sysctl -w net/ipv4/conf/{card}/forwarding=1, and see what has set it to 0",
                 optional=True,
             )

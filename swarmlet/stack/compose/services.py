@@ -109,7 +109,7 @@ REFUSED = {
     "cpu_rt_period": _WEIGHT,
     "cpu_rt_runtime": _WEIGHT,
     "cpu_shares": _WEIGHT,
-    "cpuset": "tasks are not bound to processors; write cpus",
+    "cpuset": "tasks are not pinned to CPUs; write cpus",
     "credential_spec": "exists on Windows only",
     "device_cgroup_rules": _DEVICES,
     "ipc": _SHARED,

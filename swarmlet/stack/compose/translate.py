@@ -413,7 +413,7 @@ def _build(spot: Spot, spec: Document, sources: Sources, root: Spot) -> Document
     advice = {
         "isolation": "exists on Windows only",
         "privileged": "write RUN --security=insecure for the step that needs it",
-        "entitlements": "write `swarmlet build --allow` by hand for such an image",
+        "entitlements": "write `swarmlet build --allow` yourself for such an image",
     }
     for key, text in advice.items():
         asked = build.at(key)

@@ -451,7 +451,7 @@ def _part_of(spot: Spot, spec: Document, field: str) -> int:
 def _tell_left_out(one: Manifest, known: Known, *, prunes: bool) -> None:
     if one.kind in WORKLOADS and one.why_idle:
         full = scoped(one.namespace, one.name)
-        earlier = f"; {full} of an earlier apply goes on unless it is pruned or removed"
+        earlier = f"; {full} of an earlier apply stays unless it is pruned or removed"
         one.spot.remark(one.why_idle + (earlier if full in known.earlier.services else ""))
     elif one.kind in KINDS:
         one.spot.remark(KINDS[one.kind])

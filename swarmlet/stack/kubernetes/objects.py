@@ -24,7 +24,7 @@ from swarmlet.stack.labels import NAME_ONLY
 #: Kinds that tell a cluster of Kubernetes about itself, or that are not supported.
 KINDS = {
     "PodDisruptionBudget": "is not supported; an update replaces a few tasks at a time",
-    "StorageClass": "is not needed; a claim is a folder of the node, or its PersistentVolume",
+    "StorageClass": "is not needed; a claim is a directory of the node, or its PersistentVolume",
     "IngressClass": "is not needed: `swarmlet ingress serve` takes them all",
     "NetworkPolicy": "is not supported; services of other namespaces are in other networks",
     **dict.fromkeys(

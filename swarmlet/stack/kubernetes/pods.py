@@ -335,8 +335,8 @@ def _user(own: Spot, shared: Spot, before: str) -> str:
     user, group = (own.at(key) or shared.at(key) for key in ("runAsUser", "runAsGroup"))
     if group and not user and before.startswith("0:"):  # as earlier releases read a group alone
         group.remark(
-            "the service goes on as root, who may own its files; for the user of the image write "
-            "runAsUser, or remove the service first"
+            "the service keeps running as root, who may own its files; for the user of the image "
+            "write runAsUser, or remove the service first"
         )
         return f"0:{group.text()}"
     return f"{user.text()}:{group.text()}" if group else user.text()

@@ -156,7 +156,7 @@ def check_places(namespace: str, pod: Spot, known: Known) -> None:
         )
         claim.refuse(
             f"the service has its data at {had}, and would get {place}; {advice}, or remove the "
-            "service first to go on without that data"
+            "service first to continue without that data"
         )
 
 

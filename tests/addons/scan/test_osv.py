@@ -246,7 +246,7 @@ def test_records_are_found_however_they_are_written(
 
 def test_a_place_that_is_not_there_is_no_clean_bill(tmp_path: Path) -> None:
     """Even if the image has no packages: the next one may have some."""
-    with pytest.raises(ExportError, match="nowhere is not a folder"):
+    with pytest.raises(ExportError, match="nowhere is not a directory"):
         list(read_for(str(tmp_path / "nowhere"), Contents(DEBIAN, ()), {}))
     assert list(read_for(str(tmp_path), Contents(DEBIAN, ()), {})) == []
 
