@@ -14,6 +14,9 @@ import pytest
 from tests.seeds import IS_LONG, VARIABLE, run_seed
 from tests.turns import out_of_turn
 
+# Before any record is defined: see swarmlet/util/records.py.
+os.environ["SWARMLET_CHECK_FROZEN"] = "1"
+
 # Where it finds CI in the environment, Hypothesis changes its defaults and takes no seed. With all
 # of them named here, a seed draws the same cases on any machine, however busy it is.
 hypothesis.settings.register_profile(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 import trio
 
@@ -17,6 +17,7 @@ from swarmlet.engine.notes import NO_CAUSE, Cause
 from swarmlet.engine.records import ContainerConfig, Limits
 from swarmlet.model import Desired, End, Observation, TaskId, TaskState
 from swarmlet.runtime.state import ContainerState
+from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Notifier, wait_in_crowd
 
 

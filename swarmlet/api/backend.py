@@ -10,7 +10,6 @@ from __future__ import annotations
 import enum
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import field
 from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
@@ -277,7 +276,7 @@ class LocalStatus:
     state_dir: str = ""
     cgroup_version: int = 2
     registry_fault: str = ""  # why this node's registry is not served
-    labels: Mapping[str, str] = field(default_factory=dict)  # of the engine
+    labels: Mapping[str, str] = frozendict()  # of the engine
 
     @property
     def in_swarm(self) -> bool:
@@ -323,7 +322,7 @@ class Event:
     action: str
     id: str
     at: float
-    attributes: Mapping[str, str] = field(default_factory=dict)
+    attributes: Mapping[str, str] = frozendict()
     scope: str = "local"
 
 

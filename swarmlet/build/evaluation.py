@@ -10,7 +10,7 @@ from __future__ import annotations
 import posixpath
 from collections import ChainMap
 from collections.abc import Iterator, Mapping
-from dataclasses import field, replace
+from dataclasses import replace
 
 from swarmlet.build.instructions import Copy, Run, read_copy, read_run
 from swarmlet.build.parser import Instruction, read_instructions
@@ -46,7 +46,7 @@ class Step:
     config: ImageConfig
     created_by: str
     source: Instruction
-    arguments: Mapping[str, str] = field(default_factory=dict)
+    arguments: Mapping[str, str] = frozendict()
 
     @property
     def title(self) -> str:

@@ -10,7 +10,7 @@ quorum, which an operator has confirmed, names the epochs that it goes on from.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
-from dataclasses import field, replace
+from dataclasses import replace
 from functools import cached_property
 from operator import attrgetter
 from typing import Any
@@ -62,8 +62,8 @@ class Assignment:
 
     epoch: int = 0
     index: int = 0
-    items: Mapping[ItemKey, bytes] = field(default_factory=dict)
-    records: Mapping[ItemKey, Any] = field(default_factory=dict)
+    items: Mapping[ItemKey, bytes] = frozendict()
+    records: Mapping[ItemKey, Any] = frozendict()
     hold: str = ""
     remembered: bool = False
     noted: bool = False

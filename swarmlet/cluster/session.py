@@ -436,7 +436,7 @@ class ClusterView:
     data_path_port: int
     heartbeat: float
     images: tuple[str, ...] = ()  # digests that current and previous specs name
-    gossip_knobs: Mapping[str, str] = field(default_factory=dict)
+    gossip_knobs: Mapping[str, str] = frozendict()
     trust: TrustView | None = None
     encrypt_networks: bool = False
     tunnel_keys_known: bytes = b""  # as in Cluster
@@ -548,7 +548,7 @@ class TaskAssignment:
     template: TaskTemplate
     endpoints: tuple[Endpoint, ...] = ()
     ports: tuple[PortConfig, ...] = ()  # of the host
-    service_labels: Mapping[str, str] = field(default_factory=dict)
+    service_labels: Mapping[str, str] = frozendict()
     node: NodeId = NodeId("")
     registry_auth: str = field(default="", repr=False)
     drained: bool = False  # no load balancer sends to it any more

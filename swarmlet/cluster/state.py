@@ -20,7 +20,6 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import field
 from typing import Any, Final, TypeAlias, cast
 
 import msgpack
@@ -163,12 +162,12 @@ class ClusterState:
     """Everything the managers agree on, as of one Raft index."""
 
     index: int = 0
-    tables: Mapping[Table, Rows] = field(default_factory=dict)
+    tables: Mapping[Table, Rows] = frozendict()
     #: The digest of the objects' ids and versions; apply() maintains it. Their content is left out:
     #: a release that knows fewer fields would have another digest.
     digest: int = 0
     #: Records of which this release does not understand all, or nothing: then they are in no table.
-    newer: Mapping[tuple[Table, str], Newer] = field(default_factory=dict)
+    newer: Mapping[tuple[Table, str], Newer] = frozendict()
 
     def rows(self, table: Table) -> Rows:
         return self.tables.get(table, {})

@@ -11,7 +11,6 @@ certificate says.
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
@@ -31,12 +30,13 @@ from swarmlet.identity import (
 from swarmlet.model import NodeId, Table
 from swarmlet.model import Role as NodeRole
 from swarmlet.transport import Transport
+from swarmlet.util.records import dataclass
 
 if TYPE_CHECKING:
     from swarmlet.cluster.store import Store
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class ToldNodes:
     """The list of nodes that the leader told this one last, as of *index* of the state."""
 

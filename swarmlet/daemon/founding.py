@@ -5,7 +5,6 @@ A shell. Loaded by managers only: workers need nothing of Raft.
 
 from __future__ import annotations
 
-import dataclasses
 import time
 from dataclasses import asdict
 from pathlib import Path
@@ -32,9 +31,10 @@ from swarmlet.model import ClusterSpec, NodeId, NodeSpec
 from swarmlet.model import Role as NodeRole
 from swarmlet.model.validation import check_cluster
 from swarmlet.swim.settings import read_settings
+from swarmlet.util.records import dataclass
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Founding:
     """What the first manager writes into the empty store."""
 

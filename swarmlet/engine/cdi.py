@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from dataclasses import field, replace
+from dataclasses import replace
 from itertools import pairwise
 
 from swarmlet.engine.records import DeviceRequest
@@ -132,8 +132,8 @@ class NoDevice(Exception):
 class Registry:
     """The devices of a host by kind and name. *faults*: files that cannot be read, and why."""
 
-    kinds: Mapping[str, Mapping[str, Edits]] = field(default_factory=dict)
-    faults: Mapping[str, str] = field(default_factory=dict)
+    kinds: Mapping[str, Mapping[str, Edits]] = frozendict()
+    faults: Mapping[str, str] = frozendict()
 
     @property
     def names(self) -> tuple[str, ...]:

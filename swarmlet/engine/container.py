@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import field
 
 import trio
 
@@ -16,6 +16,7 @@ from swarmlet.engine.records import ContainerRecord, PublishedPort
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import File
 from swarmlet.runtime.state import ContainerState
+from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Notifier
 
 #: Seconds that a stop waits for a start, before it ends that start.

@@ -10,7 +10,7 @@ import re
 import stat
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 
 from swarmlet.engine.cdi import Edits, Mounted, NoDevice
@@ -21,6 +21,7 @@ from swarmlet.engine.spec import config_env
 from swarmlet.model.devices import is_own
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import DEVICES
+from swarmlet.util.records import dataclass
 
 #: Nodes of a device folder, or of the host's /dev for a privileged container.
 DEVICES_MAX = 4096

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext
-from dataclasses import field, replace
+from dataclasses import replace
 from pathlib import Path
 
 import trio
@@ -65,7 +65,7 @@ class Override:
 @dataclass(frozen=True, slots=True)
 class Stored:
     amendments: tuple[Override, ...] = ()
-    names: Mapping[str, str] = field(default_factory=dict)  # by the ids of containers
+    names: Mapping[str, str] = frozendict()  # by the ids of containers
 
 
 class Overrides:

@@ -13,7 +13,7 @@ import re
 from collections import ChainMap
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import field, replace
+from dataclasses import replace
 from hashlib import sha256
 from typing import cast
 
@@ -86,12 +86,12 @@ class MountPoint:
     make_source: bool = False  # -v: a folder that is missing on the host is made
     no_copy: bool = False  # volume: leave it empty instead of copying the image's content
     anonymous: bool = False  # goes with the container if that is removed with --volumes, or --rm
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
     size_bytes: int = 0  # tmpfs
     mode: int = 0  # tmpfs; 0: as usual, unless MODE_ZERO is among the options
     options: tuple[str, ...] = ()  # nosuid, nodev, noexec; of a tmpfs also uid=5 and the like
     recursive: bool = True
-    volume_options: Mapping[str, str] = field(default_factory=dict)  # type, device, o, size
+    volume_options: Mapping[str, str] = frozendict()  # type, device, o, size
     subpath: str = ""  # volume, image: the part of it that is mounted
     driver: str = ""  # volume: "local", or "" where none was named
     #: The text of the `-v` that asked for it, or one of the words above; "": not known.
@@ -161,7 +161,7 @@ class Attachment:
     name: str = ""  # of the network when the container joined it: another may be made by that name
     asked_ipv6: str = ""
     address_ipv6: str = ""
-    options: Mapping[str, str] = field(default_factory=dict)  # Docker's of one endpoint
+    options: Mapping[str, str] = frozendict()  # Docker's of one endpoint
     swarm: SwarmNetwork | None = None  # None: the network is this host's own
     link_local: tuple[str, ...] = ()  # asked for besides
     links: tuple[str, ...] = ()  # "container:alias": what it alone calls others on the network
@@ -216,7 +216,7 @@ class Limits:
     network_in: int = 0  # bits a second that each interface takes in; -1: lifted
     network_out: int = 0  # and sends
     #: The size of a huge page, as the kernel names it (2MB) -> bytes of such pages; -1: lifted.
-    huge_pages: Mapping[str, int] = field(default_factory=dict)
+    huge_pages: Mapping[str, int] = frozendict()
     # Where the kernel has them:
     io_weight: int = 0  # 10 to 1000
     swappiness: int | None = None
@@ -237,7 +237,7 @@ class ContainerConfig:
     entrypoint: tuple[str, ...] | None = None
     command: tuple[str, ...] | None = None
     env: tuple[str, ...] = ()
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
     hostname: str = ""
     domainname: str = ""
     user: str = ""
@@ -276,7 +276,7 @@ class ContainerConfig:
     devices: tuple[DeviceRequest, ...] = ()
     device_rules: tuple[str, ...] = ()  # "c 13:* rwm"
     ulimits: tuple[Ulimit, ...] = ()
-    sysctls: Mapping[str, str] = field(default_factory=dict)
+    sysctls: Mapping[str, str] = frozendict()
     shm_bytes: int = 0
     oom_score_adj: int = 0
     ipc: str = ""
@@ -285,10 +285,10 @@ class ContainerConfig:
     cgroup: str = ""  # cgroup namespace: private, host
     limits: Limits = Limits()
     log_driver: str = ""
-    log_options: Mapping[str, str] = field(default_factory=dict)
+    log_options: Mapping[str, str] = frozendict()
     masked_paths: tuple[str, ...] | None = None
     readonly_paths: tuple[str, ...] | None = None
-    annotations: Mapping[str, str] = field(default_factory=dict)
+    annotations: Mapping[str, str] = frozendict()
     runtime: str = ""  # another OCI runtime, by name or path; "": our own
     storage_bytes: int = 0  # the most that its writable layer holds; 0: no limit
     apparmor: str = ""  # a profile; "unconfined": none; "": the host's default
@@ -302,7 +302,7 @@ class ContainerConfig:
     writable_cgroups: bool | None = None  # None: if it is privileged
     umask: int | None = None  # None: the usual 022
     #: Fields of HostConfig in JSON, as their client wrote them: it may compare the two later.
-    as_written: Mapping[str, str] = field(default_factory=dict)
+    as_written: Mapping[str, str] = frozendict()
 
     @property
     def argv(self) -> tuple[str, ...]:
@@ -408,18 +408,18 @@ class LocalNetwork:
     subnet: str
     gateway: str
     internal: bool = False
-    labels: Mapping[str, str] = field(default_factory=dict)
-    options: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
+    options: Mapping[str, str] = frozendict()
     mtu: int = 0
     ip_range: str = ""  # what containers get addresses of; "": of the whole subnet
-    reserved: Mapping[str, str] = field(default_factory=dict)  # other things on it -> address
+    reserved: Mapping[str, str] = frozendict()  # other things on it -> address
     ipv6: Pool | None = None  # beside the subnet, if that is not of IPv6 itself
     driver: str = "bridge"
     config_from: str = ""  # the name of the NetworkConfig that it was made with
     vlan: int = 0  # of the LAN, where the parent is made for it; 0: the host has the parent
     attachable: bool = False  # as asked, and shown: every network of a host takes containers
     more: tuple[Pool, ...] = ()  # of a LAN: further subnets, of both families
-    ipam_options: Mapping[str, str] = field(default_factory=dict)  # without effect, and shown
+    ipam_options: Mapping[str, str] = frozendict()  # without effect, and shown
     link: str = ""  # the host's interface on it; "": it shares that of the default bridge
     host_bridge: str = ""  # a bridge of the host that its containers are ports of, as on a LAN
     makes_bridge: bool = False  # that one is made for it, and goes with it
@@ -496,8 +496,8 @@ class LocalNetworks:
 class VolumeRecord:
     name: str
     created_at: float
-    labels: Mapping[str, str] = field(default_factory=dict)
-    options: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
+    options: Mapping[str, str] = frozendict()
     anonymous: bool = False
 
 
@@ -505,7 +505,7 @@ class VolumeRecord:
 class Places:
     """The one file of the places on the host's bridge: sandbox -> offset in its subnet."""
 
-    offsets: Mapping[str, int] = field(default_factory=dict)
+    offsets: Mapping[str, int] = frozendict()
 
 
 def event_attributes(labels: Mapping[str, str], own: dict[str, str]) -> Mapping[str, str]:

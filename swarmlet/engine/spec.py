@@ -91,7 +91,7 @@ class SpecInputs:
     files: tuple[runtime.File, ...] = field(default=(), repr=False)  # secrets and configs
     devices: tuple[runtime.Device, ...] = ()
     io: tuple[runtime.IoLimit, ...] = ()
-    annotations: Mapping[str, str] = field(default_factory=dict)  # by which its owner knows it
+    annotations: Mapping[str, str] = frozendict()  # by which its owner knows it
     container_id: str = ""  # of a task, whose record has the task's id
     runtime: str = ""  # the program of the runtime that is asked for
     published: tuple[PortConfig, ...] = ()  # of a task, whose configuration has no ports

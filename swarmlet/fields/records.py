@@ -84,7 +84,9 @@ def _decode(kind: Any, field: Field, strict: bool) -> Any:
     if origin is Mapping:
         (_, item_kind) = get_args(kind)
         members = field.required().members()
-        return {name: _decode(item_kind, item, strict) for name, item in members.items()}
+        return frozendict(
+            (name, _decode(item_kind, item, strict)) for name, item in members.items()
+        )
     if origin is Literal:
         if field.value not in get_args(kind):
             field.refuse(

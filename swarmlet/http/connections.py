@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from typing import Final
 
 import trio
 
+from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import FairSemaphore
 
 #: Connections of all users together, and of one user. Root may have all of them. `docker stats` has

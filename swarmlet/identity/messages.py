@@ -36,7 +36,7 @@ class JoinFacts:
     name: str
     address: str  # host:port that other nodes may reach it at
     version: str = ""
-    facts: Mapping[str, str] = field(default_factory=dict)
+    facts: Mapping[str, str] = frozendict()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

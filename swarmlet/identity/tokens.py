@@ -109,7 +109,7 @@ class Grant:
     role: Role
     token: str  # its id, for the audit record
     issued: bool = False
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
 
 
 def standing_token(root_digest: str, key: bytes, role: Role, generation: int) -> Token:

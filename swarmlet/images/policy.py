@@ -42,7 +42,7 @@ class RegistryPolicy:
     """
 
     insecure: frozenset[str] = frozenset()
-    mirrors: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    mirrors: Mapping[str, tuple[str, ...]] = frozendict()
     certificates: Path = CERTIFICATES
     own_passwords: dict[str, str] = field(default_factory=dict, repr=False, compare=False)
 

@@ -28,7 +28,7 @@ PORTS = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
 class Proxy:
     host: str
     port: int
-    headers: Mapping[str, str] = field(default_factory=dict, repr=False)  # with its password
+    headers: Mapping[str, str] = field(default=frozendict(), repr=False)  # with its password
     is_socks: bool = False
     socks_login: tuple[str, ...] = field(default=(), repr=False)  # user and password
     has_tls: bool = False  # on the way to the proxy itself

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from swarmlet.images.errors import BadChange
+from swarmlet.util.records import dataclass
 
 #: Forms in one another, such as ${A:-${B:-c}}.
 DEPTH_MAX = 20

@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from swarmlet.cluster.state import ClusterState
 from swarmlet.model import NodeId, Object
+from swarmlet.util.records import dataclass
 
 #: Seconds by which clocks may differ before one of them is wrong: messages may be late.
 OFF: Final = 30.0
@@ -40,7 +41,7 @@ STAMPS: Final = frozenset(
 )
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class _Agreement:
     """All clocks less the steady one: the leader's *own*, and the one that counts."""
 

@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
 from functools import cache, partial
 
 from swarmlet.manager.levels import is_outdated
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, Task, TaskId
+from swarmlet.util.records import dataclass
 
 #: Seconds that a task runs on at most, for load balancers that do not say that they have followed.
 HELD_SECONDS_MAX = 15.0

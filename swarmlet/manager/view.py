@@ -8,7 +8,6 @@ from __future__ import annotations
 import dataclasses
 import math
 from collections.abc import Collection, Mapping
-from dataclasses import field
 from typing import Any, TypeAlias
 
 from swarmlet.cluster.session import HostView
@@ -41,30 +40,30 @@ class View:
     """
 
     state: ClusterState
-    observations: Mapping[TaskId, Observation] = field(default_factory=dict)
-    connections: Mapping[NodeId, Connection] = field(default_factory=dict)
+    observations: Mapping[TaskId, Observation] = frozendict()
+    connections: Mapping[NodeId, Connection] = frozendict()
     reported: frozenset[NodeId] = frozenset()
     #: up to which index a node, in this session, has made its assignment its own
-    acknowledged: Mapping[NodeId, int] = field(default_factory=dict)
+    acknowledged: Mapping[NodeId, int] = frozendict()
     #: since when, on this leader's clock, a task has been ready without a break
-    ready_since: Mapping[TaskId, float] = field(default_factory=dict)
+    ready_since: Mapping[TaskId, float] = frozendict()
     #: when, on this leader's clock, a task's container ended last, or was started again
-    failed_at: Mapping[TaskId, float] = field(default_factory=dict)
+    failed_at: Mapping[TaskId, float] = frozendict()
     #: when this leader last heard that a container of the task was lost with its host
-    lost_at: Mapping[TaskId, float] = field(default_factory=dict)
+    lost_at: Mapping[TaskId, float] = frozendict()
     #: for how many seconds a task that is not ready now was ready, at most
-    held: Mapping[TaskId, float] = field(default_factory=dict)
+    held: Mapping[TaskId, float] = frozendict()
     #: why the scheduler could not place a task
-    explanations: Mapping[TaskId, str] = field(default_factory=dict)
+    explanations: Mapping[TaskId, str] = frozendict()
     #: why a loop of this leader could not handle an object
-    failures: Mapping[tuple[Table, str], str] = field(default_factory=dict)
+    failures: Mapping[tuple[Table, str], str] = frozendict()
     #: what nodes have told of their hosts, also those that are away
-    hosts: Mapping[NodeId, HostView] = field(default_factory=dict)
+    hosts: Mapping[NodeId, HostView] = frozendict()
     #: and of the replicas whose named volumes they have
-    replicas: Mapping[NodeId, tuple[Replica, ...]] = field(default_factory=dict)
+    replicas: Mapping[NodeId, tuple[Replica, ...]] = frozendict()
     now: float = 0.0  # the cluster's time, seconds since 1970
     #: how many seconds the clock of a node is ahead, of those that are wrong
-    wrong_clocks: Mapping[NodeId, float] = field(default_factory=dict)
+    wrong_clocks: Mapping[NodeId, float] = frozendict()
     #: the first index that this leader can have written; older tasks may be unknown to it
     led_from: int = 0
     #: for how many seconds it has led; told to the steps of the cluster's record alone

@@ -90,7 +90,7 @@ class Cluster:
     ca_certificate: bytes = b""  # DER; the root that signs
     ca_key: bytes = b""  # PEM; the log and the snapshots are sealed
     token_key: bytes = b""  # standing join tokens are derived from it
-    token_generation: Mapping[str, int] = field(default_factory=dict)  # role -> generation
+    token_generation: Mapping[str, int] = frozendict()  # role -> generation
     gossip_keys: tuple[GossipKey, ...] = ()  # previous, current, next; at most three
     gossip_epoch: int = 0  # the epoch to send with
     epoch: int = 0  # random; another one after a recovery from a lost quorum
@@ -140,7 +140,7 @@ class NodeFacts:
     nano_cpus: int = 0
     memory_bytes: int = 0
     engine_version: str = ""
-    engine_labels: Mapping[str, str] = field(default_factory=dict)
+    engine_labels: Mapping[str, str] = frozendict()
     address: str = ""  # where other nodes reach it
     port: int = 0  # TCP and UDP
     raft_server: int = 0  # 63 bits; 0: no Raft server here
@@ -421,7 +421,7 @@ class JoinToken:
     secret_digest: bytes
     expires_at: float
     uses_left: int
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
     version: int = 0
     created_at: float = 0.0
     updated_at: float = 0.0
@@ -438,7 +438,7 @@ class Payload:
     id: str
     name: str
     data: bytes = field(repr=False)
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
     version: int = 0
     created_at: float = 0.0
     updated_at: float = 0.0

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Mapping
-from dataclasses import field, replace
+from dataclasses import replace
 from typing import Literal, TypeAlias
 
 from swarmlet.model.networkoptions import LAN_MODES, takes_ipv6
@@ -70,7 +70,7 @@ class Availability(enum.StrEnum):
 class NodeSpec:
     role: Role
     name: str = ""
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
     availability: Availability = Availability.ACTIVE
 
 
@@ -107,9 +107,9 @@ class Mount:
     tmpfs_bytes: int = 0
     tmpfs_mode: int = 0
     no_copy: bool = False  # volume: leave it empty instead of copying the image's content
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
     driver: str = ""
-    driver_options: Mapping[str, str] = field(default_factory=dict)
+    driver_options: Mapping[str, str] = frozendict()
     subpath: str = ""  # volume: the part of it that is mounted
     options: tuple[str, ...] = ()  # tmpfs: nosuid, nodev, noexec, and values such as uid=5
     recursive: bool = True  # bind: with what is mounted below it
@@ -177,7 +177,7 @@ class ContainerTemplate:
     directory: str = ""
     user: str = ""
     groups: tuple[str, ...] = ()
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
     tty: bool = False
     open_stdin: bool = False
     read_only: bool = False
@@ -190,7 +190,7 @@ class ContainerTemplate:
     dns_search: tuple[str, ...] = ()
     dns_options: tuple[str, ...] = ()
     init: bool = False
-    sysctls: Mapping[str, str] = field(default_factory=dict)
+    sysctls: Mapping[str, str] = frozendict()
     capabilities_add: tuple[str, ...] = ()
     capabilities_drop: tuple[str, ...] = ()
     ulimits: tuple[Ulimit, ...] = ()
@@ -266,13 +266,13 @@ class NetworkAttachment:
     target: str
     aliases: tuple[str, ...] = ()
     #: Those of networkoptions.py; others have no effect.
-    options: Mapping[str, str] = field(default_factory=dict)
+    options: Mapping[str, str] = frozendict()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogDriver:
     name: str = ""
-    options: Mapping[str, str] = field(default_factory=dict)
+    options: Mapping[str, str] = frozendict()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -500,7 +500,7 @@ class ServiceSpec:
     name: str
     task: TaskTemplate
     mode: ServiceMode = Replicated()
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
     update: UpdateConfig = UpdateConfig()
     rollback: UpdateConfig = UpdateConfig()
     endpoint: EndpointSpec = EndpointSpec()
@@ -510,7 +510,7 @@ class ServiceSpec:
     autoscale: Autoscale | None = None  # of a replicated service
     #: How its client worded it, by paths in Docker's JSON (api/convert/specspelling.py); only
     #: shown.
-    as_written: Mapping[str, str] = field(default_factory=dict)
+    as_written: Mapping[str, str] = frozendict()
 
     def with_task_of(self, other: ServiceSpec) -> ServiceSpec:
         """With the task template of *other*, as that was written."""
@@ -537,21 +537,21 @@ class Subnet:
 class NetworkSpec:
     name: str
     driver: str = "overlay"
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
     internal: bool = False
     attachable: bool = False
     ingress: bool = False
     subnet: str = ""  # "": the allocator chooses one of IPv4
     gateway: str = ""
-    options: Mapping[str, str] = field(default_factory=dict)
+    options: Mapping[str, str] = frozendict()
     ipv6: bool = False  # beside IPv4, or alone
     subnet_ipv6: str = ""  # beside IPv4; "": some of its own
     ip_range: str = ""  # the part of *subnet* that addresses are given of; "": all of it
-    reserved: Mapping[str, str] = field(default_factory=dict)  # other things on it -> address
+    reserved: Mapping[str, str] = frozendict()  # other things on it -> address
     more: tuple[Subnet, ...] = ()  # of the same family, for when the first one is full
     gateway_ipv6: str = ""  # "": on a LAN the first address of *subnet_ipv6*
     config_from: str = ""  # of a LAN: the configuration network in which a node names its parent
-    ipam_options: Mapping[str, str] = field(default_factory=dict)  # shown, and without effect
+    ipam_options: Mapping[str, str] = frozendict()  # shown, and without effect
     ip_range_ipv6: str = ""  # of *subnet_ipv6*
     more_ipv6: tuple[Subnet, ...] = ()  # for when that is full
 
@@ -597,7 +597,7 @@ class NetworkSpec:
 class ClusterSpec:
     """Settings that `swarmlet update` may change while the cluster runs."""
 
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
     task_history: int = 5  # ended tasks kept for each slot
     heartbeat: float = 2.0  # seconds between the heartbeats of a session
     certificate_life: float = 90 * 86400.0
@@ -605,14 +605,14 @@ class ClusterSpec:
     subnet_bits: int = 24
     gossip_preset: str = "lan"  # or AUTOMATIC, as in new clusters
     gossip_key_life: float = 12 * 3600.0  # 0: a key stays until it is changed by hand
-    gossip_knobs: Mapping[str, str] = field(default_factory=dict)  # over the preset's: "2s", "4"
+    gossip_knobs: Mapping[str, str] = frozendict()  # over the preset's: "2s", "4"
     force_rotate: int = 0  # another number than before asks for a new root certificate (Docker)
     autolock: bool = False  # a manager that was restarted waits for a person with the key
     #: Seconds for which a host without its daemon keeps its tasks: a restart or an upgrade.
     daemon_grace: float = 30.0
     image_copies: int = 2  # nodes that have an image which a service needs, at least
     #: Settings of Docker's Raft, where they are not its usual ones: shown, and without effect.
-    raft: Mapping[str, int] = field(default_factory=dict)
+    raft: Mapping[str, int] = frozendict()
     log_driver: LogDriver | None = None  # of tasks whose service names none
     #: Whether overlays without an option `encrypted` of their own are encrypted. New swarms have it
     #: on. It is off in stored ones, whose firewalls were opened for fewer ports.

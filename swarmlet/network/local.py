@@ -7,7 +7,7 @@ from __future__ import annotations
 import hashlib
 import typing
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import field, replace
+from dataclasses import replace
 from functools import cached_property, lru_cache
 from ipaddress import IPv6Address, IPv6Network
 
@@ -150,8 +150,8 @@ class LocalTopology:
     host_ports: tuple[HostPort, ...] = ()
     openings: tuple[Opening, ...] = ()
     names: tuple[Name, ...] = ()
-    faults: Mapping[str, str] = field(default_factory=dict)
-    of_tasks: Mapping[str, LocalSandbox] = field(default_factory=dict)
+    faults: Mapping[str, str] = frozendict()
+    of_tasks: Mapping[str, LocalSandbox] = frozendict()
     renewed: frozenset[str] = frozenset()
 
     def with_tasks(self, ids: Collection[str]) -> LocalTopology:

@@ -13,7 +13,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +23,7 @@ from swarmlet.runtime import syscalls
 from swarmlet.runtime.failures import RuntimeFailure, ZygoteLost
 from swarmlet.runtime.server import DESCRIPTORS_MAX, MESSAGE_BYTES_MAX, UNANSWERED
 from swarmlet.runtime.zygote import PYTHON, SOCKET, VERSION
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

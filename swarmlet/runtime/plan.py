@@ -76,7 +76,7 @@ from swarmlet.runtime.steps import (
     Unshare,
     WriteText,
 )
-from swarmlet.runtime.values import changed, field, named_value, value
+from swarmlet.runtime.values import changed, named_value, value
 lazy from swarmlet.runtime.initfilter import init_filter  # few containers have an init
 
 TYPE_CHECKING = False
@@ -128,7 +128,7 @@ class Clone:
     #: (slot, file system, attributes) to be made in the joined namespaces
     views: tuple[tuple[str, str, int], ...] = ()
     #: to be written in the joined network namespace, which the child has no rights over
-    sysctls: Mapping[str, str] = field(default_factory=dict)
+    sysctls: Mapping[str, str] = frozendict()
     #: (RLIMIT_…, hard limit) that may be more than the zygote's own
     rlimits: tuple[tuple[str, int], ...] = ()
     #: be born among the host's users all the same, with the user namespace in the slot "users"

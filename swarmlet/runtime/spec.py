@@ -37,7 +37,7 @@ from swarmlet.runtime.validation import (
     validate_process,
     validate_resources,
 )
-from swarmlet.runtime.values import changed, field, named_value
+from swarmlet.runtime.values import changed, named_value
 lazy from swarmlet.fields.records import (
     decode,  # swarmlet-oci has no such files
     encode,
@@ -96,7 +96,7 @@ class ContainerSpec:
     resources: Resources = Resources()
     devices: tuple[Device, ...] = ()
     device_rules: tuple[DeviceRule, ...] = ()  # after the defaults, the last that fits decides
-    sysctls: Mapping[str, str] = field(default_factory=dict)
+    sysctls: Mapping[str, str] = frozendict()
     joins_network: bool = False  # another container's, whose sysctls stay as they are
     seccomp: Seccomp = Seccomp()
     masked_paths: tuple[str, ...] = defaults.MASKED_PATHS
@@ -110,7 +110,7 @@ class ContainerSpec:
     stop_signal: str = defaults.STOP_SIGNAL
     stop_grace: float = defaults.STOP_GRACE
     log: LogConfig = LogConfig()
-    annotations: Mapping[str, str] = field(default_factory=dict)
+    annotations: Mapping[str, str] = frozendict()
     #: the path of another OCI runtime that makes it, "vm" or "vm-emulated"; "" for our own
     runtime: str = ""
     cgroup_parent: str = ""  # where its control groups are; "": below the supervisor's

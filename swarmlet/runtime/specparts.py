@@ -8,7 +8,7 @@ from __future__ import annotations
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.values import split_user
 from swarmlet.runtime import defaults
-from swarmlet.runtime.values import field, named_value
+from swarmlet.runtime.values import named_value
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -274,9 +274,9 @@ class LogServer:
     facility: int = 3  # of syslog(3): daemon
     host: str = ""
     tag: str = ""
-    fields: Mapping[str, str] = field(default_factory=dict)  # of GELF and fluentd
+    fields: Mapping[str, str] = frozendict()  # of GELF and fluentd
     confirms: bool = False  # fluentd says that it has an event
-    tls: Mapping[str, str] = field(default_factory=dict)  # see tls.py; {}: without
+    tls: Mapping[str, str] = frozendict()  # see tls.py; {}: without
     name: str = ""  # of a server by TCP, once *address* has what it was found at
     is_optional: bool = False  # the container starts even if the name is not known yet
     waiting_bytes: int = 0  # of lines that the server has not taken; 0: the usual megabyte
@@ -296,7 +296,7 @@ class LogConfig:
     compress: bool = True  # rotated files
     tag: str = ""
     name: str = ""
-    attributes: Mapping[str, str] = field(default_factory=dict)
+    attributes: Mapping[str, str] = frozendict()
     server: LogServer | None = None  # beside the file, or with the driver none in its place
 
     @property

@@ -1,9 +1,10 @@
 """Frozen values that cost next to nothing to define: for programs that live for milliseconds.
 
-Pure. dataclasses compiles the methods of each class at each import, a millisecond for one with
-slots; `swarmlet-oci` and the daemon's start have a hundred such classes. A class under `@value` has
-the same behaviour (fields by annotation, defaults, keyword-only if asked, equality, hash, repr,
-patterns) from functions that all share, and `dataclasses.fields`, `replace` and `asdict` know it.
+Pure. It stays beside util/records.py because the zygote and `swarmlet-oci` must start fast: that
+module takes 14 ms to import, and 11 ms for a hundred classes where this one takes 1 ms.
+
+A class under `@value` behaves as a frozen dataclass (fields by annotation, defaults, keyword-only
+if asked, equality, hash, repr, patterns), and `dataclasses.fields`, `replace` and `asdict` know it.
 An instance costs a microsecond more than a dataclass's.
 """
 

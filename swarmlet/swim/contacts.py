@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 
 from swarmlet.swim.config import Config, ticks
 from swarmlet.swim.events import Action, OpenSync, Send
@@ -29,6 +28,7 @@ from swarmlet.swim.messages import (
     State,
     short_id,
 )
+from swarmlet.util.records import dataclass
 
 #: Addresses to join at; an operator gives a handful.
 SEEDS_MAX = 64

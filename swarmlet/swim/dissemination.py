@@ -11,11 +11,11 @@ from __future__ import annotations
 import bisect
 import math
 from collections.abc import Collection
-from dataclasses import dataclass
 from typing import TypeAlias
 
 from swarmlet.swim.config import TICK
 from swarmlet.swim.messages import Alive, Message, Rumour, ShortId, UserEvent, short_id, size_of
+from swarmlet.util.records import dataclass
 
 #: More subjects than this at once are a storm that anti-entropy carries better.
 RUMOURS_MAX = 4096

@@ -21,7 +21,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import field
 from types import MappingProxyType
 
 import trio
@@ -86,6 +86,7 @@ from swarmlet.swim.sealing import (
 )
 from swarmlet.swim.streams import FrameStream, Streams
 from swarmlet.swim.views import MemberView, Reachability, Statistics, Transition
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

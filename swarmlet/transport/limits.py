@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import ipaddress
 from collections import Counter, OrderedDict
-from dataclasses import dataclass
 
 from swarmlet.identity import Role
 from swarmlet.transport.protocols import (
@@ -19,6 +18,7 @@ from swarmlet.transport.protocols import (
     STREAMS_PER_NODE_MAX,
     Protocol,
 )
+from swarmlet.util.records import dataclass
 
 #: Addresses that are remembered at most; the one that was quiet for longest is forgotten.
 ADDRESSES_MAX = 1024

@@ -287,7 +287,7 @@ def _make_decoder(hint: Any) -> Decoder:
         case "tuple", items:
             return _tuple_decoder([decoder_of(item) for item in items])
         case "map", (key, value):
-            return _map_decoder(decoder_of(key), decoder_of(value))
+            return _map_decoder(decoder_of(key), decoder_of(value), get_origin(hint) is Mapping)
         case "scalar", cls:
             return _scalar_decoder(cls)
     raise TypeError(f"no codec for {hint!r}")
@@ -401,11 +401,12 @@ def _tuple_decoder(decoders: list[Decoder]) -> Decoder:
     return decode
 
 
-def _map_decoder(decode_key: Decoder, decode_value: Decoder) -> Decoder:
+def _map_decoder(decode_key: Decoder, decode_value: Decoder, is_frozen: bool) -> Decoder:
     def decode(value: Any) -> Any:
         if type(value) is not dict:
             raise BadMessage(f"a {type(value).__name__}, not a map")
-        return {decode_key(key): decode_value(item) for key, item in value.items()}
+        found = {decode_key(key): decode_value(item) for key, item in value.items()}
+        return frozendict(found) if is_frozen else found
 
     return decode
 

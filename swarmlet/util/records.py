@@ -6,19 +6,24 @@ The standard library writes and compiles six functions for each frozen class whe
 loaded: with 500 classes that was a third of the daemon's start. Here a class shares its functions
 with the others, but for __init__, which is compiled when the first object is made.
 
-Frozen classes are frozen for the type checker, which knows no difference between the two. At run
-time their fields can be set: a check would cost more than making the object. All else is as in the
-standard library, which does what is not asked for with frozen=True.
+Refusing assignments to a frozen class makes each object slower to create. So in production only the
+type checker refuses them. With SWARMLET_CHECK_FROZEN in the environment, as in all tests, they
+raise FrozenInstanceError. Classes that are not frozen are the standard library's.
+
+Mappings in records are typed Mapping. Their defaults, and what is decoded, are frozendicts.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import os
 from collections.abc import Callable
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 __all__ = ["dataclass"]
+
+CHECKS_FROZEN = bool(os.environ.get("SWARMLET_CHECK_FROZEN"))
 
 
 def _frozen(cls: Any, options: dict[str, Any]) -> Any:
@@ -30,6 +35,9 @@ def _frozen(cls: Any, options: dict[str, Any]) -> Any:
     made.__dataclass_params__.frozen = True
     if inherits:
         del made.__setattr__, made.__delattr__
+    if CHECKS_FROZEN:
+        made.__setattr__ = made.__delattr__ = _refuse
+        made.__setstate__ = _set_state
     own = vars(made)
     if "__init__" not in own:
         made.__init__ = _first_init(made)
@@ -40,6 +48,17 @@ def _frozen(cls: Any, options: dict[str, Any]) -> Any:
         if own.get("__hash__") is None:
             made.__hash__ = hash_of
     return made
+
+
+def _refuse(self: Any, name: str, *_: object) -> None:
+    raise dataclasses.FrozenInstanceError(f"cannot change {name!r} of a {type(self).__name__}")
+
+
+def _set_state(self: Any, state: Any) -> None:
+    """For pickle and copy, which would assign the slots."""
+    for values in state if isinstance(state, tuple) else (state,):
+        for name, value in (values or {}).items():
+            object.__setattr__(self, name, value)
 
 
 def _first_init(cls: Any) -> Callable[..., None]:
@@ -53,7 +72,8 @@ def _first_init(cls: Any) -> Callable[..., None]:
 
 def _made_init(cls: Any) -> Callable[..., None]:
     """The standard library's __init__, without a class that it would have to make around it."""
-    known: dict[str, Any] = {"_UNSET": dataclasses.MISSING}
+    known: dict[str, Any] = {"_UNSET": dataclasses.MISSING, "_set": object.__setattr__}
+    is_checked = cls.__setattr__ is _refuse
     arguments: list[str] = []
     by_name: list[str] = []
     body: list[str] = []
@@ -73,7 +93,7 @@ def _made_init(cls: Any) -> Callable[..., None]:
         if field.init:
             argument = f"{name}={default}" if default else name
             (by_name if field.kw_only else arguments).append(argument)
-        body.append(f"self.{name} = {value}")
+        body.append(f"_set(self, {name!r}, {value})" if is_checked else f"self.{name} = {value}")
     if hasattr(cls, "__post_init__"):
         body.append("self.__post_init__()")
     words = ", ".join(["self", *arguments, *(["*", *by_name] if by_name else [])])

@@ -64,6 +64,8 @@ def _field(field: dataclasses.Field[Any], hint: Any) -> str:
         return f"{text} = {field.default_factory()!r}"
     if field.default is dataclasses.MISSING:
         return text
+    if isinstance(field.default, frozendict):
+        return f"{text} = {dict(field.default)!r}"  # it is stored as any map
     if dataclasses.is_dataclass(field.default):
         return f"{text} = {type(field.default).__name__}()"  # of what is in it its own lines tell
     return f"{text} = {getattr(field.default, 'value', field.default)!r}"

@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import dataclasses
 import pickle
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import field, replace
 from typing import Any
 
 import pytest
 
-from swarmlet.util import records
+from swarmlet.images.extract import Limits
+from swarmlet.util import codec, records
+
+
+@pytest.fixture(autouse=True, params=[False, True], ids=["in production", "under test"])
+def _either_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(records, "CHECKS_FROZEN", request.param)
 
 
 def make(dataclass: Callable[..., Any]) -> tuple[type[Any], type[Any]]:
@@ -103,3 +109,23 @@ class Sent:
 
 def test_it_can_be_sent_to_another_process() -> None:
     assert pickle.loads(pickle.dumps(Sent(3))) == Sent(3)
+
+
+def test_the_records_of_the_source_are_frozen_under_test() -> None:
+    limits = Limits()
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        limits.entries_max = 1  # type: ignore[misc]
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        del limits.entries_max
+
+
+@records.dataclass(frozen=True, slots=True)
+class Labelled:
+    labels: Mapping[str, str] = frozendict()
+
+
+def test_a_decoded_mapping_cannot_be_changed() -> None:
+    decoded = codec.decoder_of(Labelled)(codec.encoder_of(Labelled)(Labelled({"a": "b"})))
+    assert decoded == Labelled({"a": "b"})
+    with pytest.raises(TypeError):
+        decoded.labels["a"] = "c"

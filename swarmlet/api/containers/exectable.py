@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import sys
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import TYPE_CHECKING
 
 import trio
@@ -12,6 +12,7 @@ import trio
 from swarmlet.engine.errors import NoSuch
 from swarmlet.http.exchange import ApiError
 from swarmlet.model import NodeId
+from swarmlet.util.records import dataclass
 
 if TYPE_CHECKING:
     from swarmlet.runtime.sessions import Session

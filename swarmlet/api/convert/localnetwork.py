@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import field
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
@@ -75,8 +74,8 @@ class Asked:
     name: str
     ipam: Ipam
     internal: bool = False
-    labels: Mapping[str, str] = field(default_factory=dict)
-    options: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = frozendict()
+    options: Mapping[str, str] = frozendict()
     mtu: int = 0
     ipv4: bool = True
     ipv6: Pool | None = None  # beside IPv4

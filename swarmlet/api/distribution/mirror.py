@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Collection, Mapping
-from dataclasses import field, replace
+from dataclasses import replace
 from urllib.parse import unquote
 
 from swarmlet.api.distribution.repositories import Repository
@@ -32,7 +32,7 @@ PATH = re.compile(r"/v2/(?P<name>.+)/(?P<kind>manifests|blobs)/(?P<reference>[^/
 class _Mirrored:
     """The repository that one request is about, as the registry asks for it."""
 
-    tags: Mapping[str, Descriptor] = field(default_factory=dict)
+    tags: Mapping[str, Descriptor] = frozendict()
     swarm: str = ""
 
     async def names(self) -> list[str]:

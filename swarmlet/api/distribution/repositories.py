@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import field
 from typing import Protocol
 
 from swarmlet.images.manifest import Descriptor
@@ -15,7 +14,7 @@ from swarmlet.util.records import dataclass
 class Repository:
     """What its tags mean, and the other nodes that may have its blobs."""
 
-    tags: Mapping[str, Descriptor] = field(default_factory=dict)
+    tags: Mapping[str, Descriptor] = frozendict()
     sources: Sequence[BlobSource] = ()
 
 

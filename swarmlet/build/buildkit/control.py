@@ -16,7 +16,7 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from tarfile import BLOCKSIZE
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -54,6 +54,7 @@ from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import describe
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.runtime.failures import explained
+from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Notifier
 
 if TYPE_CHECKING:

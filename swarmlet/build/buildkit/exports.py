@@ -9,7 +9,6 @@ import tempfile
 from base64 import b64encode
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any
 
@@ -24,6 +23,7 @@ from swarmlet.images.manifest import describe
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.images.tarstream import XATTR_PREFIX
+from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import leaf_of
 
 DIFF_COPY = "/moby.filesync.v1.FileSend/DiffCopy"

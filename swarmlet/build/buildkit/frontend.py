@@ -7,7 +7,6 @@ from __future__ import annotations
 import csv
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 
 from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.build.request import BuildRequest, CachePlace, read_cache_place
@@ -18,6 +17,7 @@ from swarmlet.images.errors import BadReference
 from swarmlet.images.manifest import Platform, read_platforms
 from swarmlet.images.reference import Reference, parse_reference
 from swarmlet.model import Ulimit
+from swarmlet.util.records import dataclass
 
 DOCKERFILE_V0 = "dockerfile.v0"
 #: What changes nothing of the image, or what only says how the client came to it.

@@ -11,7 +11,6 @@ ready check, which sends clients to the tasks that can answer.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 
 import trio
 
@@ -27,6 +26,7 @@ from swarmlet.engine.health.config import as_asked
 from swarmlet.model import ContainerTemplate, Healthcheck
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import wait_any
 
 #: Seconds after the first try of a check that has not passed yet. They double up to its interval.

@@ -34,7 +34,7 @@ from swarmlet.runtime.validation import (
     validate_process,
     validate_sysctls,
 )
-from swarmlet.runtime.values import field, named_value, value
+from swarmlet.runtime.values import named_value, value
 from swarmlet.util.plainjson import dumps
 
 TYPE_CHECKING = False
@@ -100,14 +100,14 @@ class Config:
     #: indexes of those that a user namespace cannot bind from the same path of the host
     missing_devices: tuple[int, ...] = ()
     device_rules: tuple[DeviceRule, ...] = ()
-    sysctls: Mapping[str, str] = field(default_factory=dict)
+    sysctls: Mapping[str, str] = frozendict()
     seccomp: str = ""
     masked_paths: tuple[str, ...] = ()
     readonly_paths: tuple[str, ...] = ()
     propagation: int = 0
     cgroups_path: str = ""
-    hooks: Mapping[str, tuple[Hook, ...]] = field(default_factory=dict)
-    annotations: Mapping[str, str] = field(default_factory=dict)
+    hooks: Mapping[str, tuple[Hook, ...]] = frozendict()
+    annotations: Mapping[str, str] = frozendict()
 
 
 def read_config(document: object, bundle: str) -> Config:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import field, replace
+from dataclasses import replace
 from typing import Any
 
 from swarmlet.files.textfiles import decode
@@ -121,7 +121,7 @@ class Sources:
     """What the reader may see of the machine. *variables* are those of the process."""
 
     read: Callable[[str], bytes]
-    variables: Mapping[str, str] = field(default_factory=dict)
+    variables: Mapping[str, str] = frozendict()
     #: where the paths on the command line begin
     directory: str = "/"
     #: whether the values of variables are put in

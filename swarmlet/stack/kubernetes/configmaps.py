@@ -38,11 +38,11 @@ Key = tuple[str, str]
 class Earlier:
     """What earlier manifests have left in the swarm."""
 
-    config_maps: Mapping[Key, Mapping[str, bytes]] = field(default_factory=dict)
+    config_maps: Mapping[Key, Mapping[str, bytes]] = frozendict()
     #: the name of the swarm's secret for each key
-    secrets: Mapping[Key, Mapping[str, str]] = field(default_factory=dict)
+    secrets: Mapping[Key, Mapping[str, str]] = frozendict()
     #: the specs of the swarm's services, by their names
-    services: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    services: Mapping[str, Mapping[str, Any]] = frozendict()
     #: the names of the swarm's secrets that stand for empty values
     empty: Collection[str] = ()
     #: the first names of the secrets that are certificates of the ingress
@@ -84,7 +84,7 @@ class Known:
         default_factory=lambda: {"Secret": {}, "Config": {}}
     )
     #: what PersistentVolumeClaims stand for, if a PersistentVolume says it
-    volumes: Mapping[Key, Spot] = field(default_factory=dict)
+    volumes: Mapping[Key, Spot] = frozendict()
     #: those whose place is not guessed (volumes.py)
     settled: Collection[Key] = ()
     #: the spec of the service of the workload that is being read, if that runs
@@ -94,7 +94,7 @@ class Known:
     #: names of secrets that are there and stay
     kept: dict[str, None] = field(default_factory=dict)
     #: kind, namespace, name -> the config or secret of the swarm that it stands for (exportnote.py)
-    placed: Mapping[tuple[str, str, str], Mapping[str, Any]] = field(default_factory=dict)
+    placed: Mapping[tuple[str, str, str], Mapping[str, Any]] = frozendict()
 
     def as_it_runs(self, container: Spot) -> Mapping[str, Any]:
         """The ContainerSpec that *container* of the workload has in the swarm; empty if none."""
