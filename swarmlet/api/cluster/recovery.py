@@ -13,10 +13,10 @@ from dataclasses import asdict
 from typing import Any
 
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.exchange import Answer, ApiError, Response, json_response, maybe_old
 from swarmlet.api.http.rights import Right
 from swarmlet.api.raftstate import RaftState
 from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, Response, json_response, maybe_old
 
 
 def write_state(state: RaftState) -> dict[str, Any]:
