@@ -80,7 +80,7 @@ def read_config(text: str) -> dict[str, Any]:
             import difflib  # only a mistake needs it
 
             near = difflib.get_close_matches(name, DEFAULTS, n=1)
-            known = ", ".join(sorted(DEFAULTS))
+            known = ", ".join(map(_key, sorted(DEFAULTS)))
             raise ValueError(f"{key}: no such setting; {_hint(near) or f'known are {known}'}")
         settings[name] = _of_kind(key, value, type(DEFAULTS[name]))
     return settings
@@ -99,39 +99,44 @@ def _of_kind(key: str, value: Any, wanted: type) -> Any:
     return value
 
 
+def _key(name: str) -> str:
+    """Return a setting's name with hyphens, as the manual has it. Underscores are read, too."""
+    return name.replace("_", "-")
+
+
 def _hint(near: list[str]) -> str:
-    return f"did you mean {near[0]}?" if near else ""
+    return f"did you mean {_key(near[0])}?" if near else ""
 
 
 def check_settings(settings: Mapping[str, Any]) -> None:
     """Raises ValueError that names the setting."""
     port = settings["data_path_port"]
     if not 1 <= port <= 65_535:
-        raise ValueError(f"data_path_port: {port} is not a port")
+        raise ValueError(f"data-path-port: {port} is not a port")
     if not 0 <= settings["registry_port"] <= 65_535:
         raise ValueError(
-            f"registry_port: {settings['registry_port']} is not a port; 0 turns it off"
+            f"registry-port: {settings['registry_port']} is not a port; 0 turns it off"
         )
     for name, known in (("log_level", LOG_LEVELS), ("keep_images", KEPT)):
         if settings[name] not in known:
-            raise ValueError(f"{name}: {settings[name]!r} is not one of {', '.join(known)}")
+            raise ValueError(f"{_key(name)}: {settings[name]!r} is not one of {', '.join(known)}")
     if (text := settings["engine_version"]) and not ENGINE_VERSION.fullmatch(text):
-        raise ValueError(f"engine_version: {text!r} is not a version such as 29.0.0")
+        raise ValueError(f"engine-version: {text!r} is not a version such as 29.0.0")
     for text in settings["runtimes"]:
         if not RUNTIME.fullmatch(text):
             raise ValueError(f"runtimes: {text!r} is not NAME=PATH, such as mine=/opt/mine")
     for text in settings["address_pools"]:
         if not _is_pool(text):
             raise ValueError(
-                f"address_pools: {text!r} is not SUBNET:LENGTH, such as 10.80.0.0/16:24"
+                f"address-pools: {text!r} is not SUBNET:LENGTH, such as 10.80.0.0/16:24"
             )
     text = settings["gateway_subnet"]
     if ":" in text or not _is_subnet(text) or ipaddress.ip_network(text).num_addresses < 2:
-        raise ValueError(f"gateway_subnet: {text!r} is not an IPv4 subnet such as 172.31.192.0/20")
+        raise ValueError(f"gateway-subnet: {text!r} is not an IPv4 subnet such as 172.31.192.0/20")
     _check_api(settings)
     for name in ("state_dir", "run_dir", "wasmtime"):
         if not settings[name].startswith("/") and (settings[name] or name != "wasmtime"):
-            raise ValueError(f"{name}: {settings[name]!r} is not an absolute path")
+            raise ValueError(f"{_key(name)}: {settings[name]!r} is not an absolute path")
 
     for name in ("insecure_registries", "registry_mirrors"):
         for text in settings[name]:
@@ -139,11 +144,13 @@ def check_settings(settings: Mapping[str, Any]) -> None:
             if name == "insecure_registries" and _is_subnet(text):
                 continue
             if "@" in text:  # not repeated, for it has a password
-                raise ValueError(f"{name}: write the host without a user or password")
+                raise ValueError(f"{_key(name)}: write the host without a user or password")
             if name == "registry_mirrors":
                 parts[-1] = MIRRORS_PATH.sub("", parts[-1].removeprefix("http://"))
             if not all(HOST.fullmatch(part) for part in parts):
-                raise ValueError(f"{name}: {text!r} is not a host; write it as in names of images")
+                raise ValueError(
+                    f"{_key(name)}: {text!r} is not a host; write it as in names of images"
+                )
 
 
 def plain_hosts(settings: dict[str, Any]) -> None:
@@ -188,14 +195,14 @@ def _check_api(settings: Mapping[str, Any]) -> None:
         address = ipaddress.ip_address(found["host"].strip("[]"))
     except ValueError:
         raise ValueError(
-            f"listen_api: {where!r} is not tcp://ADDRESS:PORT, such as tcp://0.0.0.0:2376"
+            f"listen-api: {where!r} is not tcp://ADDRESS:PORT, such as tcp://0.0.0.0:2376"
         ) from None
     if files and len(files) < len(TLS_FILES):
         missing = next(name for name in TLS_FILES if name not in files)
         raise ValueError(f"{missing}: is missing; TLS needs {', '.join(TLS_FILES)}")
     if not files and not address.is_loopback:
         raise ValueError(
-            f"listen_api: anyone at {address} could be root on this host: give {TLS_FILES[0]}, "
+            f"listen-api: anyone at {address} could be root on this host: give {TLS_FILES[0]}, "
             f"{TLS_FILES[1]} and {TLS_FILES[2]}, or listen at tcp://127.0.0.1:2375"
         )
 

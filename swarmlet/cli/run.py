@@ -474,7 +474,8 @@ def exec_(
 ) -> int:
     """Run a command in a running container. Its exit code becomes that of `exec`.
 
-    A service's name, or web.1, stands for the container of a task on this node.
+    A name such as web.1, or the name of a service with one task, means that task's container. On a
+    manager the task may run on any node.
 
     swarmlet exec -it web sh
     """

@@ -310,7 +310,7 @@ def test_settings_of_the_daemon_come_from_file_and_flags(
     assert started[2]["registry_mirrors"] == ("m.plant", "ghcr.io=m.plant:5000")
     assert started.pop()["insecure_registries"] == ("10.0.0.0/8",)
     for text, reason in (
-        ("state-dirr = 1", "state-dirr: no such setting; did you mean state_dir?"),
+        ("state-dirr = 1", "state-dirr: no such setting; did you mean state-dir?"),
         ("data-path-port = '1'", "data-path-port: '1' is not a number without quotes"),
         ("# a\nlisten\u00a0= 'x'", "line 2 has a no-break space"),
         ("[a]", "a: no such setting; known are"),
@@ -338,16 +338,16 @@ def test_defaults_are_those_of_the_daemon() -> None:
     assert {name: DEFAULTS[name] for name in own} == own
     check_settings(DEFAULTS)
     check_settings({**DEFAULTS, "insecure_registries": ("a:5000", "10.0.0.0/8", "fd00::/8")})
-    with pytest.raises(ValueError, match=r"insecure_registries: '10.0.0.5/8' is not a host"):
+    with pytest.raises(ValueError, match=r"insecure-registries: '10.0.0.5/8' is not a host"):
         check_settings({**DEFAULTS, "insecure_registries": ("10.0.0.5/8",)})
-    with pytest.raises(ValueError, match=r"^registry_mirrors: write the host without a user"):
+    with pytest.raises(ValueError, match=r"^registry-mirrors: write the host without a user"):
         check_settings({**DEFAULTS, "registry_mirrors": ("me:secret@m.plant",)})
     check_settings({**DEFAULTS, "address_pools": ("10.80.0.0/16:24",)})
     for wrong in ("10.80.0.0/16", "10.80.0.1/16:24", "10.80.0.0/16:12", "10.80.0.0/16:30"):
-        with pytest.raises(ValueError, match=r"address_pools: .* is not SUBNET:LENGTH"):
+        with pytest.raises(ValueError, match=r"address-pools: .* is not SUBNET:LENGTH"):
             check_settings({**DEFAULTS, "address_pools": (wrong,)})
     for wrong in ("10.5.0.1/24", "10.5.0.0", "10.5.0.0/32", "", "fd99::/64"):
-        with pytest.raises(ValueError, match=r"gateway_subnet: .* is not a subnet"):
+        with pytest.raises(ValueError, match=r"gateway-subnet: .* is not an IPv4 subnet"):
             check_settings({**DEFAULTS, "gateway_subnet": wrong})
     check_settings({**DEFAULTS, "wasmtime": "/opt/wasmtime"})
     with pytest.raises(ValueError, match="wasmtime: 'wasmtime' is not an absolute path"):
