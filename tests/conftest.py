@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import gc
 import os
+import sys
 import warnings
 from collections.abc import Generator
 from pathlib import Path
 
 import hypothesis
 import pytest
+import trio
 
 from tests.seeds import IS_LONG, VARIABLE, run_seed
 from tests.turns import out_of_turn
@@ -87,6 +89,11 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     for mark in item.iter_markers():
         if mark.name in LEVELS and mark.name not in item.path.read_text():
             raise pytest.UsageError(f"{item.nodeid}: its file must name the mark {mark.name}")
+
+
+def pytest_sessionfinish() -> None:
+    if shared := sys.modules.get("tests.e2e.shared"):
+        trio.run(shared.close_all)
 
 
 def pytest_collection_finish() -> None:

@@ -63,6 +63,19 @@ class Swarm:
         token = await self.token(role)
         await host.run("swarmlet", "join", "--token", token, f"{target.address}:7947")
 
+    async def form(
+        self, managers: int, options: Sequence[str] = (), init: Sequence[str] = CLEAR_TEXT
+    ) -> None:
+        """Start the daemons with *options*, and make the first hosts managers, the rest workers."""
+        await a_few_at_once(lambda host: _start(host, options), self.hosts)
+        await self.first.run("swarmlet", "init", *init)
+        for host in self.hosts[1:managers]:
+            await self.join(host, "manager")
+        # Of an even number one does not vote: it would make nothing safer.
+        voting = managers - (managers % 2 == 0)
+        await eventually(self.voters, until=lambda count: count == voting)
+        await a_few_at_once(lambda host: self.join(host, "worker"), self.hosts[managers:])
+
     async def load_busybox(self, host: Host | None = None) -> None:
         tar = busybox_rootfs(Path(self.lab.folder) / "busybox.tar")
         await (host or self.first).run("swarmlet", "image", "import", str(tar), "busybox")
@@ -166,14 +179,7 @@ async def swarm(
             prepare(host)
         story = Swarm(lab)
         try:
-            await a_few_at_once(lambda host: _start(host, options), lab.hosts)
-            await story.first.run("swarmlet", "init", *init)
-            for host in lab.hosts[1:managers]:
-                await story.join(host, "manager")
-            # Of an even number one does not vote: it would make nothing safer.
-            voting = managers - (managers % 2 == 0)
-            await eventually(story.voters, until=lambda count: count == voting)
-            await a_few_at_once(lambda host: story.join(host, "worker"), lab.hosts[managers:])
+            await story.form(managers, options, init)
             if image:
                 await story.load_busybox()
             yield story

@@ -8,13 +8,14 @@ import pytest
 import trio
 
 from tests.e2e.cluster import swarm
+from tests.e2e.shared import shared_swarm
 from tests.lab import eventually
 
 pytestmark = pytest.mark.level5
 
 
 async def test_a_task_is_debugged_and_its_volume_is_saved_from_another_container() -> None:
-    async with swarm(1, 0) as s:
+    async with shared_swarm() as s:
         h1 = s.first
         await h1.run("swarmlet", "network", "create", "--driver", "overlay", "shop")
         mounts = ("--mount", "source=data,target=/data", "--mount", "target=/anonymous")

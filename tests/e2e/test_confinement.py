@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from tests.e2e.cluster import swarm
+from tests.e2e.shared import shared_swarm
 from tests.lab import Host, eventually
 
 pytestmark = pytest.mark.level5
@@ -44,7 +45,7 @@ printf '%s required pam_permit.so\\n' auth account session > /etc/pam.d/sudo
 
 
 async def test_a_services_tasks_are_confined_as_it_says() -> None:
-    async with swarm(1, 0) as s:
+    async with shared_swarm() as s:
         host = s.first
         landlock = ("--security-opt", "landlock=ro:/bin,ro:/proc,rw:/tmp")
         options = (*landlock, "--security-opt", "seccomp=unconfined", "--stop-grace-period", "1s")

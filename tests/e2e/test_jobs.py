@@ -7,6 +7,7 @@ import json
 import pytest
 
 from tests.e2e.cluster import swarm
+from tests.e2e.shared import shared_swarm
 from tests.lab import Host, eventually
 
 pytestmark = pytest.mark.level5
@@ -22,7 +23,7 @@ async def ends(host: Host, *texts: str) -> None:
 
 
 async def test_jobs_end_well_and_run_again_when_they_are_told_to() -> None:
-    async with swarm(1, 1) as s:
+    async with shared_swarm(workers=1) as s:
         h1 = s.first
         create = ("docker", "service", "create", "--name")
         mode = ("--mode", "replicated-job", "--replicas", "3", "--max-concurrent", "1")

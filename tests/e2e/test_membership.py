@@ -15,6 +15,7 @@ import trio
 from tests.e2e.client import Crowd, Place
 from tests.e2e.cluster import Swarm, swarm
 from tests.e2e.netmodel import ipv6_of
+from tests.e2e.shared import shared_swarm
 from tests.e2e.test_mesh_ipv6 import give_ipv6, give_lan_ipv6
 from tests.lab import eventually
 from tests.seeds import IS_LONG
@@ -107,7 +108,7 @@ async def test_no_request_is_lost_while_tasks_come_and_go(proxied: bool) -> None
 
 
 async def test_a_long_answer_ends_before_its_server_is_stopped() -> None:
-    async with swarm(1, 1) as s:
+    async with shared_swarm(workers=1) as s:
         patient = ("--publish", "8080:80", "--drain-connections", "1m")
         there = ("--mount", "source=told,target=/told", "--constraint", "node.hostname==h2")
         await s.create("web", *patient, *there, command=("sh", "-c", SLOW))
@@ -126,7 +127,7 @@ async def _scale_soon(s: Swarm) -> None:
 
 
 async def test_a_port_that_nothing_listens_on_is_named() -> None:
-    async with swarm(1, 0) as s:
+    async with shared_swarm() as s:
         await s.create("web", "--publish", "8080:80", "--publish", "8081:81")
         await s.ask_until(s.first, {(await s.running("web"))[0]["ID"][:12]})
         told = await eventually(

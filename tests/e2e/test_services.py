@@ -11,6 +11,7 @@ import trio
 
 from tests.e2e.client import Client
 from tests.e2e.cluster import STOPS_SOON, swarm
+from tests.e2e.shared import shared_swarm
 from tests.lab import eventually
 
 pytestmark = pytest.mark.level5
@@ -65,7 +66,7 @@ async def test_the_stock_docker_client_does_the_same() -> None:
 
 
 async def test_scale_update_and_roll_back() -> None:
-    async with swarm(1, 1) as s:
+    async with shared_swarm(workers=1) as s:
         h1 = s.first
         await s.create("web", "--replicas", "2", *QUICK_UPDATE, "--env", "COLOUR=red")
         await h1.run("swarmlet", "service", "scale", "web=4")
@@ -82,7 +83,7 @@ async def test_scale_update_and_roll_back() -> None:
 
 
 async def test_a_failed_update_goes_back_at_once_and_costs_no_request() -> None:
-    async with swarm(1, 1) as s:
+    async with shared_swarm(workers=1) as s:
         options = ["--update-order", "start-first", "--update-failure-action", "rollback"]
         options += ["--restart-delay", "10m", "--publish", "8080:80", *QUICK_UPDATE]
         await s.create("web", *options)
@@ -122,7 +123,7 @@ async def test_a_global_service_follows_the_nodes() -> None:
 
 
 async def test_a_manager_reaches_the_container_of_any_task_by_its_short_name() -> None:
-    async with swarm(1, 1) as s:
+    async with shared_swarm(workers=1) as s:
         h1 = s.first
         await s.create("web", "--replicas", "2")
         assert await s.hosts_of("web") == ["h1", "h2"]
@@ -156,7 +157,7 @@ async def test_a_manager_reaches_the_container_of_any_task_by_its_short_name() -
 
 
 async def test_a_task_that_fits_nowhere_says_why_and_free_ports_let_two_fit() -> None:
-    async with swarm(1, 1) as s:
+    async with shared_swarm(workers=1) as s:
         constraint = ["--constraint", "node.hostname==nowhere"]
         words = ["swarmlet", "service", "create", "-d", "--name", "lost", *constraint]
         await s.first.run(*words, "busybox", "sleep", "1000")
@@ -203,7 +204,7 @@ async def test_that_a_task_failed_is_seen_from_every_node_and_what_it_said_by_ma
 
 
 async def test_a_command_that_the_image_lacks_is_named() -> None:
-    async with swarm(1, 0) as s:
+    async with shared_swarm() as s:
         words = ["swarmlet", "service", "create", "-d", "--no-resolve-image", "--name", "bad"]
         await s.first.run(*words, "busybox", "/bin/nothere")
         await eventually(
@@ -223,7 +224,7 @@ async def test_a_command_that_the_image_lacks_is_named() -> None:
 
 
 async def test_a_task_over_its_memory_limit_is_named_as_such() -> None:
-    async with swarm(1, 0) as s:
+    async with shared_swarm() as s:
         # busybox's dd keeps one block in memory: 64 MB of it do not fit into 16.
         command = ["dd", "if=/dev/zero", "of=/dev/null", "bs=64M", "count=1"]
         words = ["swarmlet", "service", "create", "-d", "--name", "fat", "--limit-memory", "16m"]
@@ -382,7 +383,7 @@ async def test_the_swarms_log_driver_is_for_new_tasks_of_services_without_one() 
 
 
 async def test_a_service_grows_by_what_its_tasks_use_on_other_nodes() -> None:
-    async with swarm(1, 1) as s:
+    async with shared_swarm(workers=1) as s:
         scaled = ("--autoscale-max", "3", "--autoscale-memory", "1m")
         fill = ("sh", "-c", "head -c 8000000 /dev/zero > /dev/shm/a; exec sleep 1000")
         await s.create("full", *scaled, "--constraint", "node.role==worker", command=fill)

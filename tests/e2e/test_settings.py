@@ -7,6 +7,7 @@ import json
 import pytest
 
 from tests.e2e.cluster import swarm
+from tests.e2e.shared import shared_swarm
 from tests.lab import Lab, eventually
 
 pytestmark = pytest.mark.level5
@@ -45,7 +46,7 @@ async def test_a_service_is_taken_as_docker_takes_it() -> None:
 
 
 async def test_a_task_reaches_its_host_as_host_gateway_and_has_a_size() -> None:
-    async with swarm(1, 0) as s:
+    async with shared_swarm() as s:
         host = s.first
         await host.run("docker", "network", "create", "-d", "overlay", "shop")
         serve = "sh", "-c", "printf 12345 > /tmp/index.html; httpd -f -p 8000 -h /tmp"

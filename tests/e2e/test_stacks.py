@@ -14,6 +14,7 @@ import pytest
 from swarmlet.stack.sidecars import all_containers
 from tests.addons.ingress.pairs import pair
 from tests.e2e.cluster import swarm
+from tests.e2e.shared import shared_swarm
 from tests.lab import eventually
 
 pytestmark = pytest.mark.level5
@@ -278,7 +279,7 @@ async def test_manifests_of_kubernetes_run_on_the_swarm() -> None:
 
 
 async def test_the_log_of_a_service_with_a_terminal_reads_as_any_other() -> None:
-    async with swarm(workers=0) as s:
+    async with shared_swarm() as s:
         command = ("sh", "-c", "echo one; echo $TERM; sleep 1000")
         await s.create("talk", "--tty", "--detach", command=command)
         logs = partial(s.first.run, "swarmlet", "service", "logs", "--no-task-ids", "talk")
@@ -293,7 +294,7 @@ async def test_the_words_of_an_init_container_that_fails_are_shown_once(tmp_path
     pod = f"restartPolicy: Never, initContainers: [{first}], containers: [{then}]"
     (tmp_path / "pods").mkdir()
     (tmp_path / "pods/a.yaml").write_text(f"{{kind: Pod, metadata: {{name: a}}, spec: {{{pod}}}}}")
-    async with swarm(workers=0) as s:
+    async with shared_swarm() as s:
         apply = partial(s.first.run, "swarmlet", "apply", "-f", str(tmp_path), check=False)
         assert "-R also reads the directories in it" in (await apply()).stderr
         await apply("-R")
@@ -326,7 +327,7 @@ async def test_single_services_come_back_from_their_exports() -> None:
         services: {web: {image: busybox, deploy: {replicas: 0}, networks: [default, plant]}}
         networks: {plant: {ipam: {config: [{subnet: 10.140.0.0/24}]}}}
         """
-    async with swarm(workers=0) as s:
+    async with shared_swarm() as s:
         run = partial(s.first.run, "swarmlet")
         await run("stack", "deploy", "-d", "-c", "-", "my_shop", stdin=textwrap.dedent(text))
         await s.create("alone", "--detach", "--replicas", "0", "--network", "my_shop_plant")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarmlet.runtime.host import probe
-from tests.e2e.cluster import swarm
+from tests.e2e.shared import shared_swarm
 from tests.engine.box import both_clients, box
 from tests.lab import Host, eventually
 
@@ -264,7 +264,7 @@ async def test_what_is_written_is_counted_also_without_a_limit() -> None:
 
 
 async def test_a_services_limits_change_under_its_tasks() -> None:
-    async with swarm(1, 0) as s:
+    async with shared_swarm() as s:
         host = s.first
         await s.create("web", "--limit-network-out", "10mbit", "--limit-memory", "64m")
         (task,) = await s.running("web")
