@@ -34,7 +34,8 @@ MAY_IMPORT = {
     "runtime": "docker",
     "images": "",
     "manager": "cluster model identity transport docker",
-    "network": "overlay engine cluster model runtime images docker",
+    "network": "engine.records engine.templates engine.host engine.cdifiles "
+    "overlay cluster model runtime images docker",
     "engine": "overlay network model runtime images docker",
     "agent": "engine network overlay cluster model transport runtime images docker",
     "build": "engine images runtime model grpc docker",
@@ -169,6 +170,12 @@ def test_every_package_explains_itself() -> None:
         if not package.endswith("/data")
     }
     assert [name for name, essay in essays.items() if not essay] == []
+
+
+def test_the_task_controller_has_the_executor_run_its_containers() -> None:
+    step = re.compile(r"supervisor\.(?:create|start|wait|stop|update|remove)\b")
+    controller = (name for name in OURS if name.startswith("swarmlet/agent/"))
+    assert [name for name in controller if step.search(OURS[name])] == []
 
 
 #: Phrases that a reader has to decode, and how often they still stand in sources and docs. Write it

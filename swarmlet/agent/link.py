@@ -47,7 +47,7 @@ from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
 from swarmlet.model.localvolumes import Replica, ReplicaNews
 from swarmlet.transport import EndOfStream, FrameStream, Peer
-from swarmlet.util.boundary import UNMARKED, Boundary
+from swarmlet.util.boundary import Boundary
 from swarmlet.util.codec import BadMessage, pack
 from swarmlet.util.waiting import Notifier, leaf_of, wait_any
 
@@ -182,7 +182,7 @@ class Link:
         begin: Callable[[Welcome, Peer], None],
         reach: ReachNode,
         rng: random.Random,
-        boundary: Boundary = UNMARKED,
+        boundary: Boundary,
         hear_time: Callable[[float, Peer], None] = lambda now, leader: None,
     ) -> None:
         """*position* is (epoch, index) of the stored assignment; *assign* takes one piece and

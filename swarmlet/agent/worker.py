@@ -503,7 +503,7 @@ class Worker:
         report: Callable[[TaskId, Observation], None],
         boundary: Boundary,
         amendments: Overrides | None = None,
-        wait_connected: Callable[[], Awaitable[None]] = trio.sleep_forever,
+        wait_connected: Callable[[], Awaitable[None]],
     ) -> None:
         self._amendments = amendments
         self._executor = executor

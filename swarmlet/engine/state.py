@@ -25,7 +25,7 @@ from swarmlet.engine.lifecycle import Stage, Streak
 from swarmlet.engine.names import is_name
 from swarmlet.engine.networks import addressing as nets
 from swarmlet.engine.networks.addressing import POOLS, SubnetPool
-from swarmlet.engine.networks.overlays import NoSwarm, Overlays, Swarm
+from swarmlet.engine.networks.overlays import Overlays, Swarm
 from swarmlet.engine.networks.routing import is_internal
 from swarmlet.engine.networks.sandboxes import Sandboxes
 from swarmlet.engine.networks.table import NetworkTable, Publish
@@ -56,7 +56,7 @@ from swarmlet.runtime.diskusage import measure_usage
 from swarmlet.runtime.rootfs import MOUNTS
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.util.boundary import UNMARKED, Boundary
+from swarmlet.util.boundary import Boundary
 from swarmlet.util.waiting import Notifier, run_long
 
 logger = logging.getLogger(__name__)
@@ -75,8 +75,8 @@ class EngineState:
         host_name: str,
         publish: Publish,
         rng: random.Random,
-        boundary: Boundary = UNMARKED,
-        swarm: Swarm | None = None,
+        boundary: Boundary,
+        swarm: Swarm,
         controller: TaskController | None = None,
         pools: Sequence[SubnetPool] = POOLS,
     ) -> None:
@@ -105,9 +105,7 @@ class EngineState:
             lambda store: self.starter.unstored.add("networks", store),
             self.spares,
         )
-        self.overlays = Overlays(
-            network, self.table, swarm or NoSwarm(), lambda: self.amendments.records()
-        )
+        self.overlays = Overlays(network, self.table, swarm, lambda: self.amendments.records())
         self.amendments: Overrides = Overrides(
             state_dir / "local" / "amendments",
             network,
@@ -162,11 +160,6 @@ class EngineState:
     def images_in_use(self) -> set[str]:
         """Digests of the images that containers were made from, or have mounted."""
         return {image for record in self.table.records() for image in record.images}
-
-    def volumes_in_use(self, *, besides: str = "") -> dict[str, list[str]]:
-        """The users of each volume that has any but the container *besides*."""
-        users = self.volume_users
-        return {name: ids for name in users.all() if (ids := users.of(name, besides=besides))}
 
     def by_id(self, mode: str) -> str:
         """`container:NAME` with the id, which stays when the name changes. Raises NoSuch."""

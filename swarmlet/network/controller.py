@@ -48,7 +48,7 @@ from swarmlet.network.needs import NO_NODE, Needs
 from swarmlet.network.pathmtu import PathMtus, mtus_of
 from swarmlet.network.reservations import Reservations
 from swarmlet.network.tunnelkeys import known_to_all, peers, public_keys
-from swarmlet.util.boundary import UNMARKED, Boundary
+from swarmlet.util.boundary import Boundary
 from swarmlet.util.waiting import FairSemaphore, Notifier
 
 logger = logging.getLogger(__name__)
@@ -155,7 +155,7 @@ class HostNetwork:
         gateway: str,
         run_dir: Path,
         state_dir: Path,
-        boundary: Boundary = UNMARKED,
+        boundary: Boundary,
         keeper: SocketKeeper | None = None,
         make_room: Callable[[], None] = lambda: None,
         own_ports: Collection[int] = (),

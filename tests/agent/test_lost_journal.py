@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
@@ -83,7 +83,7 @@ async def started(folder: Path, patch: pytest.MonkeyPatch) -> AsyncIterator[Star
     unused = "facts connect dial_sync distance reach assigned welcomed hear_time"
     parts: dict[str, Any] = {name: Mock() for name in unused.split()}
     parts |= {
-        "executor": Executor(host.runtime, host.volumes),
+        "executor": Executor(cast("Any", host.runtime), host.volumes),
         "images": Mock(changed=Notifier()),
         "amendments": None,
     }

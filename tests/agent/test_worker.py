@@ -137,6 +137,7 @@ async def working(state: ContainerState, *, slow: bool = False) -> AsyncIterator
         network=Network(),  # type: ignore[arg-type]
         place=Place("n1", "n1", "x86_64"),
         connected=lambda: True,
+        wait_connected=trio.sleep_forever,
         report=lambda *_: None,
         boundary=Boundary(Path("/nowhere")),
     )

@@ -73,6 +73,7 @@ class Host:
             network=self.network,  # type: ignore[arg-type]
             place=Place("n1", "n1", "x86_64"),
             connected=lambda: self.is_connected,
+            wait_connected=trio.sleep_forever,
             report=self.hear,
             boundary=self.boundary,
         )

@@ -21,6 +21,7 @@ from swarmlet.manager.dispatcher import Dispatcher
 from swarmlet.manager.leadership import Leadership
 from swarmlet.model import Connection, NodeFacts, NodeId, NodeState
 from swarmlet.transport import FrameStream, Peer, Protocol
+from swarmlet.util.boundary import UNMARKED
 from tests.agent.test_link import LEADER, take_none
 from tests.manager.test_dispatcher import WORKER, leading
 from tests.manager.world import World
@@ -100,6 +101,7 @@ async def swarm(nodes: int = 2, apart: float = 0.0, **settings: Any) -> AsyncIte
                 begin=lambda *_: None,
                 reach=s.reach,
                 rng=random.Random(node),
+                boundary=UNMARKED,
             )
             nursery.start_soon(s.links[node].run)
             await trio.sleep(apart)

@@ -92,21 +92,6 @@ class Swarm(Protocol):
     async def leave_networks(self, endpoints: Collection[str]) -> None: ...
 
 
-class NoSwarm:
-    """For an engine that runs by itself: it has only its host's networks."""
-
-    async def find_network(self, reference: str) -> Attachment:
-        raise NoSuch("network", reference)
-
-    async def join_network(
-        self, container: str, asked: Attachment, names: Collection[str]
-    ) -> tuple[str, str]:
-        raise NoSuch("network", asked.name)
-
-    async def leave_networks(self, endpoints: Collection[str]) -> None:
-        """It has joined none."""
-
-
 class Overlays:
     def __init__(
         self,
