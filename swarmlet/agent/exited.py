@@ -22,7 +22,7 @@ from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.task import LocalTask
 from swarmlet.engine.executor import Executor
 from swarmlet.engine.health.checker import plain
-from swarmlet.engine.notes import Cause, leave_cause, leave_note, read_cause, read_note
+from swarmlet.engine.notes import Cause, Note, leave_cause, read_cause
 from swarmlet.engine.taskids import TASK_ID, attempt_of
 from swarmlet.engine.volumes.anonymous import image_volumes_of, remove_unused
 from swarmlet.model import (
@@ -140,13 +140,13 @@ class Keeper:
                     logger.warning("files not removed id=%s reason=%s", container, exc)
 
 
-#: Beside the log of each container of a task, from its second attempt on.
-EARLIER_NOTE = "earlier"
-
-
 @dataclass(frozen=True, slots=True)
 class Earlier:
     ends: tuple[End, ...]
+
+
+#: Left with each container of a task, from its second attempt on.
+EARLIER = Note("earlier", Earlier, outlives_boot=True)
 
 
 class ExitedContainers:
@@ -182,16 +182,13 @@ class ExitedContainers:
     async def note_ends(self, entry: LocalTask, container: str) -> None:
         """Keep with a new *container* how earlier attempts ended: their containers may not stay."""
         if entry.ends:
-            note = self._note(container)
-            await trio.to_thread.run_sync(leave_note, note, Earlier(entry.ends))
+            note = Earlier(entry.ends)
+            await trio.to_thread.run_sync(EARLIER.leave, self._supervisor, container, note)
 
     def recall_ends(self, entry: LocalTask, states: Sequence[ContainerState]) -> None:
         """From the newest of the task's containers that has the note."""
-        notes = (read_note(self._note(one.id), Earlier) for one in reversed(states))
+        notes = (EARLIER.read(self._supervisor, one.id) for one in reversed(states))
         entry.ends = next((note.ends for note in notes if note), ())
-
-    def _note(self, container: str) -> Path:
-        return Path(self._supervisor.table.place_of(container).state, EARLIER_NOTE)
 
     async def lay_aside(self, entry: LocalTask, exited: Exit) -> None:
         """The entry's container has ended, and another one is to take its place."""

@@ -30,7 +30,7 @@ from swarmlet.engine.health.checker import (
     recall_standing,
 )
 from swarmlet.engine.health.probes import Gate, Probes, gate_of
-from swarmlet.engine.notes import leave_note, read_note
+from swarmlet.engine.notes import Note
 from swarmlet.model import ContainerTemplate, Healthcheck, TaskState
 from swarmlet.network.sockets import look_inside, sockets_of
 from swarmlet.runtime.state import ContainerState
@@ -45,9 +45,6 @@ LOOK_RARER, LOOK_SLOWEST = 20, 1.0
 #: Seconds until a task's ports are counted again, at least. Else the pause is as long as the task
 #: has run, and so many times that if it listens: a look takes 2 ms, and tasks may be a thousand.
 COUNT_FIRST, COUNT_RARER = 0.5, 3
-#: In the run folder of a container that has closed a port: how many count at most. It outlives the
-#: daemon, as the container does.
-MOST_FILE = "ports"
 _Port: TypeAlias = tuple[Protocol, int]
 _CONNECTED = Protocol.TCP, Protocol.SCTP
 _NONE: frozenset[_Port] = frozenset()
@@ -56,6 +53,10 @@ _NONE: frozenset[_Port] = frozenset()
 @dataclass(frozen=True, slots=True)
 class MostPorts:
     count: int
+
+
+#: Left with a container that has closed a port: how many ports count at most.
+MOST_PORTS = Note("ports", MostPorts, outlives_boot=False)
 
 
 class _Pace:
@@ -204,9 +205,8 @@ async def count_ports(
     """
     container = supervisor.state_of(entry.container)
     assert container is not None, entry.container
-    note = Path(supervisor.table.place_of(entry.container).run, MOST_FILE)
     async with turn:
-        noted = await trio.to_thread.run_sync(read_note, note, MostPorts)
+        noted = await trio.to_thread.run_sync(MOST_PORTS.read, supervisor, entry.container)
     most = noted.count if noted else math.inf
     since, pause = 0.0, 0.0
     while most or entry.listens != 0:
@@ -219,7 +219,9 @@ async def count_ports(
             if age >= PATIENCE:
                 if entry.listens is not None and count < entry.listens:
                     most = count
-                    await trio.to_thread.run_sync(leave_note, note, MostPorts(count))
+                    await trio.to_thread.run_sync(
+                        MOST_PORTS.leave, supervisor, entry.container, MostPorts(count)
+                    )
                 elif count > (usual if entry.listens is None else entry.listens):
                     since = age  # a late one may be open for a moment only: look again soon
             if count != entry.listens:

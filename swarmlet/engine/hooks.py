@@ -8,14 +8,13 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 
 import trio
 
 from swarmlet.engine.health.checker import is_ending, reason_of, run_inside
 from swarmlet.engine.health.config import address_of
 from swarmlet.engine.health.urls import call_url
-from swarmlet.engine.notes import leave_note, read_note
+from swarmlet.engine.notes import Note
 from swarmlet.engine.spec import merge_env
 from swarmlet.model import Hook
 from swarmlet.runtime import spec as runtime
@@ -33,13 +32,16 @@ logger = logging.getLogger(__name__)
 START_SECONDS = 300.0
 #: A container is given so long in any case to heed its stop signal.
 STOP_SECONDS_MIN = 1.0
-#: In the run folder of a container that outlasts its stop signal by so many seconds. Most do not.
-STOP_NOTE, NOTE_AFTER = "signalled", 0.25
+#: A container that outlasts its stop signal by so many seconds gets a note. Most do not.
+NOTE_AFTER = 0.25
 
 
 @dataclass(frozen=True, slots=True)
 class Signalled:
     grace_ends: float  # when the container has been up for so many seconds
+
+
+SIGNALLED = Note("signalled", Signalled, outlives_boot=False)
 
 
 async def run_hooks(
@@ -116,8 +118,8 @@ async def stop_politely(
     One that has its signal from an earlier daemon is left alone for the rest of its grace: many
     programs take a second signal as the order to drop their work.
     """
-    state, note = supervisor.state_of(container), _stop_note(supervisor, container)
-    if state is not None and (signalled := read_note(note, Signalled)):
+    state = supervisor.state_of(container)
+    if state is not None and (signalled := SIGNALLED.read(supervisor, container)):
         with trio.move_on_after(max(0.0, signalled.grace_ends - state.seconds_up)):
             await supervisor.wait(container)
         await supervisor.stop(container, grace=0)
@@ -133,7 +135,7 @@ async def stop_politely(
     async def note_signal() -> None:
         await trio.sleep(NOTE_AFTER)
         if state is not None:
-            leave_note(note, Signalled(state.seconds_up + left - NOTE_AFTER))
+            SIGNALLED.leave(supervisor, container, Signalled(state.seconds_up + left - NOTE_AFTER))
         await trio.sleep_forever()
 
     await wait_any([partial(supervisor.stop, container, grace=left), note_signal])
@@ -146,8 +148,4 @@ def is_running(supervisor: Supervisor, container: str) -> bool:
 
 def is_signalled(supervisor: Supervisor, container: str) -> bool:
     """Whether a daemon has been waiting for *container* to heed its stop signal."""
-    return _stop_note(supervisor, container).exists()
-
-
-def _stop_note(supervisor: Supervisor, container: str) -> Path:
-    return Path(supervisor.table.place_of(container).run, STOP_NOTE)
+    return SIGNALLED.path(supervisor, container).exists()

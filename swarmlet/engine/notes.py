@@ -1,6 +1,7 @@
-"""Small records that a daemon leaves for the next one, such as why it ended a container.
+"""Notes: small records that a daemon leaves for the next one, which can do without them.
 
-Sync. Nothing is forced to the disk, and a note that is missing or damaged is not an error.
+They hold what neither the runtime nor the journal can tell about a container, and most containers
+need none. Nothing is forced to the disk, and a note that is missing or damaged is not an error.
 """
 
 from __future__ import annotations
@@ -32,32 +33,45 @@ def read_note[R](path: Path, cls: type[R]) -> R | None:
     return None
 
 
-# Why a container was ended, which its exit status does not tell. Kept for the next daemon.
+@dataclass(frozen=True, slots=True)
+class Note[R]:
+    """One kind of note about a container, in a file of this *name*. It goes with the container.
 
+    One that *outlives_boot* lies beside the log. The others are in the run directory, where they
+    cost the disk nothing. All methods block.
+    """
 
-#: Beside the log of a container that did not end by itself, and kept as long.
-CAUSE_NOTE = "cause"
+    name: str
+    kind: type[R]
+    outlives_boot: bool
+
+    def path(self, supervisor: Supervisor, container: str) -> Path:
+        place = supervisor.table.place_of(container)
+        return Path(place.state if self.outlives_boot else place.run, self.name)
+
+    def leave(self, supervisor: Supervisor, container: str, record: R | None) -> None:
+        leave_note(self.path(supervisor, container), record)
+
+    def read(self, supervisor: Supervisor, container: str) -> R | None:
+        return read_note(self.path(supervisor, container), self.kind)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cause:
-    """The fields are those of lifecycle.Exit."""
+    """Why a container was ended, which its exit status does not tell."""
 
     fault: str = ""
     by_hand: bool = False
     with_host: bool = False
 
 
+CAUSE = Note("cause", Cause, outlives_boot=True)
 NO_CAUSE, WITH_HOST = Cause(), Cause(with_host=True)
 
 
 async def leave_cause(supervisor: Supervisor, container: str, cause: Cause) -> None:
-    await trio.to_thread.run_sync(leave_note, _note(supervisor, container), cause)
+    await trio.to_thread.run_sync(CAUSE.leave, supervisor, container, cause)
 
 
 def read_cause(supervisor: Supervisor, container: str) -> Cause | None:
-    return read_note(_note(supervisor, container), Cause)
-
-
-def _note(supervisor: Supervisor, container: str) -> Path:
-    return Path(supervisor.table.place_of(container).state, CAUSE_NOTE)
+    return CAUSE.read(supervisor, container)

@@ -19,7 +19,7 @@ from swarmlet.engine.errors import Conflict, Forbidden, Invalid
 from swarmlet.engine.networks import addressing as nets
 from swarmlet.engine.networks.overlays import Overlays
 from swarmlet.engine.networks.table import NetworkTable
-from swarmlet.engine.notes import leave_note, read_note
+from swarmlet.engine.notes import Note
 from swarmlet.engine.records import (
     DEFAULT_NETWORK,
     Attachment,
@@ -39,15 +39,16 @@ from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 
-#: Beside the log of a container that a user has removed, and that the agent still needs.
-REMOVED_NOTE = "removed"
-
 
 @dataclass(frozen=True, slots=True)
 class Removed:
     """Says which container: after a reboot a companion's new one may get the same id."""
 
     created_at: float
+
+
+#: Left with a container that a user has removed, and that its task still needs.
+REMOVED = Note("removed", Removed, outlives_boot=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,10 +106,7 @@ class Overrides:
         self._removed = await trio.to_thread.run_sync(self._read_removed, ended)
 
     def _read_removed(self, containers: Sequence[str]) -> dict[str, Removed]:
-        return {id_: note for id_ in containers if (note := read_note(self._note(id_), Removed))}
-
-    def _note(self, container: str) -> Path:
-        return Path(self._supervisor.table.place_of(container).state, REMOVED_NOTE)
+        return {id_: note for id_ in containers if (note := REMOVED.read(self._supervisor, id_))}
 
     def name_of(self, container: str) -> str:
         """The name that a user gave the *container* of a task; "" if none did."""
@@ -124,7 +122,7 @@ class Overrides:
     async def store_removed(self, container: str) -> None:
         """Tell the next daemon what note_removed() was told."""
         note = self._removed.get(container)
-        await trio.to_thread.run_sync(leave_note, self._note(container), note)
+        await trio.to_thread.run_sync(REMOVED.leave, self._supervisor, container, note)
 
     def is_needed(self, container: str) -> bool:
         """Whether *container* has ended, and the agent would run it again if it were gone."""

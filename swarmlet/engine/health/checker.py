@@ -28,7 +28,7 @@ import trio
 from swarmlet.docker.times import duration
 from swarmlet.engine.health.config import address_of, command_of, ends_with_its_program
 from swarmlet.engine.health.urls import ask_url
-from swarmlet.engine.notes import leave_note, read_note
+from swarmlet.engine.notes import Note
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import Healthcheck
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
@@ -384,9 +384,6 @@ async def _collect(stream: trio.abc.ReceiveStream, output: bytearray) -> None:
 # so it costs the disk nothing and goes with the container.
 
 
-NOTE = "standing"
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SavedHealth:
     """The defaults are those of a container that has nothing to pass, and needs no note."""
@@ -403,14 +400,17 @@ class SavedHealth:
     ready_since: float | None = None  # in the file by the container's age: Trio's clock is per run
 
 
+SAVED_HEALTH = Note("standing", SavedHealth, outlives_boot=False)
+
+
 def keep_standing(supervisor: Supervisor, container: str, standing: SavedHealth) -> None:
     if standing.ready_since is not None and (state := supervisor.state_of(container)):
         standing = replace(standing, ready_since=standing.ready_since - _made_at(state))
-    leave_note(_note_of(supervisor, container), None if standing == SavedHealth() else standing)
+    SAVED_HEALTH.leave(supervisor, container, None if standing == SavedHealth() else standing)
 
 
 def recall_standing(supervisor: Supervisor, state: ContainerState) -> SavedHealth:
-    found = read_note(_note_of(supervisor, state.id), SavedHealth) if state.status.running else None
+    found = SAVED_HEALTH.read(supervisor, state.id) if state.status.running else None
     if found is not None and found.ready_since is not None:
         return replace(found, ready_since=found.ready_since + _made_at(state))
     return found or SavedHealth()
@@ -418,7 +418,3 @@ def recall_standing(supervisor: Supervisor, state: ContainerState) -> SavedHealt
 
 def _made_at(state: ContainerState) -> float:
     return trio.current_time() - state.seconds_up
-
-
-def _note_of(supervisor: Supervisor, container: str) -> Path:
-    return Path(supervisor.table.place_of(container).run, NOTE)
