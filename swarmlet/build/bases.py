@@ -94,7 +94,8 @@ class Bases:
             if found is not None:
                 return await self._check(name, found, platform)
         from swarmlet.images.credentials import decode_credentials_untrusted
-        from swarmlet.images.registry import check_registry, open_sources, pull, resolve_by_first
+        from swarmlet.images.pull import pull
+        from swarmlet.images.registry import check_registry, open_sources, resolve_by_first
 
         reference = parse_reference(name)
         await self._site.note(f"Pulling {reference.familiar}")

@@ -5,7 +5,8 @@ from __future__ import annotations
 import io
 import os
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+lazy import threading
 
 from swarmlet.cli.app import App, Failure
 from swarmlet.cli.terminal import Meter
@@ -32,6 +33,10 @@ def _open_input(path: str) -> Iterator[IO[bytes]]:
         raise Failure(f"{path}: {exc.strerror}; name an archive that can be read") from None
     with file:
         yield file
+
+
+#: Seconds for a thread to notice that nobody reads what it writes.
+FEED_TIMEOUT = 1.0
 
 
 def send_archive(app: App, path: str, target: str, query: dict[str, Any]) -> list[dict[str, Any]]:
@@ -98,3 +103,39 @@ def _write_file(output: str, pieces: Iterable[bytes]) -> None:
             failed.pop_all()
     except OSError as exc:
         raise Failure(f"{output}: {exc.strerror}") from None
+
+
+@contextmanager
+def reading(pieces: Iterable[bytes]) -> Iterator[IO[bytes]]:
+    """The pieces as a file."""
+    with fed(lambda out: out.writelines(pieces)) as file:
+        yield file
+        while file.read(1 << 16):
+            pass  # padding behind the archive's end
+
+
+@contextmanager
+def fed(write: Callable[[IO[bytes]], object]) -> Iterator[IO[bytes]]:
+    """Give a file of what *write* writes meanwhile, in a thread.
+
+    Raises what *write* did: that explains whatever else went wrong.
+    """
+    reader, writer = os.pipe()
+    failures: list[Exception] = []
+
+    def feed() -> None:
+        try:
+            with suppress(BrokenPipeError), os.fdopen(writer, "wb") as out:
+                write(out)
+        except Exception as exc:
+            failures.append(exc)
+
+    thread = threading.Thread(target=feed, daemon=True)
+    thread.start()
+    try:
+        with os.fdopen(reader, "rb") as file:
+            yield file
+    finally:
+        thread.join(FEED_TIMEOUT)
+        if failures:
+            raise failures[0]

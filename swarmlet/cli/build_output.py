@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from swarmlet.cli.app import App, Failure, Misuse
-from swarmlet.cli.archives import write_archive
-from swarmlet.cli.unpacking import reading, unpack
+from swarmlet.cli.archives import reading, write_archive
+lazy from swarmlet.cli.unpacking import unpack
 
 KINDS = ("image", "docker", "oci", "tar", "local")
 

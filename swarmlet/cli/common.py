@@ -190,3 +190,32 @@ def change_swarm(app: App, spec_for: Callable[[Any], Any] = dict, **query: Any) 
         app.client.post("/swarm/update", spec_for(swarm["Spec"]), version=version, **query)
 
     change(app, "/swarm", send)
+
+
+def own_or(app: App, name: str) -> str:
+    """`self` is the node that answers."""
+    return str(app.client.get("/info")["Swarm"]["NodeID"]) if name == "self" else name
+
+
+def moment(text: str) -> str | None:
+    """A time as the API takes it; `10m` is ten minutes ago, `-10m` in ten minutes.
+
+    `0` is the beginning of Unix time. One without a zone is of the user's own, who may be elsewhere
+    than the daemon.
+    """
+    if text in ("", "0"):
+        return text or None
+    from swarmlet.docker.parsing import NANOSECONDS, parse_duration
+
+    try:
+        ago = parse_duration(text.removeprefix("-")) / NANOSECONDS
+        return f"{time.time() + (ago if text.startswith('-') else -ago):.6f}"
+    except ValueError:
+        pass
+    from swarmlet.docker.times import parse_moment
+
+    try:
+        at = parse_moment(text)
+    except ValueError:
+        return text
+    return f"{at.timestamp():.6f}" if at.tzinfo is None else text

@@ -10,6 +10,7 @@ from swarmlet.cli.common import (
     filter_option,
     filters_query,
     format_option,
+    moment,
     no_trunc_option,
     quiet_option,
 )
@@ -205,27 +206,3 @@ def logs(
             sys.stdout.buffer.flush()
         return
     print_log(app.client, path, query, timestamps=timestamps)
-
-
-def moment(text: str) -> str | None:
-    """A time as the API takes it; `10m` is ten minutes ago, `-10m` in ten minutes.
-
-    `0` is the beginning of Unix time. One without a zone is of the user's own, who may be elsewhere
-    than the daemon.
-    """
-    if text in ("", "0"):
-        return text or None
-    from swarmlet.docker.parsing import NANOSECONDS, parse_duration
-
-    try:
-        ago = parse_duration(text.removeprefix("-")) / NANOSECONDS
-        return f"{time.time() + (ago if text.startswith('-') else -ago):.6f}"
-    except ValueError:
-        pass
-    from swarmlet.docker.times import parse_moment
-
-    try:
-        at = parse_moment(text)
-    except ValueError:
-        return text
-    return f"{at.timestamp():.6f}" if at.tzinfo is None else text

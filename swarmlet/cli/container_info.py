@@ -13,6 +13,7 @@ from swarmlet.cli.common import (
     filter_option,
     filters_query,
     format_option,
+    moment,
     no_trunc_option,
 )
 from swarmlet.cli.declare import Choice, argument, command, option, pass_app
@@ -268,8 +269,6 @@ def events(app: App, filters: Any, format_: str, since: str, until: str) -> None
 
     swarmlet events --since 10m --filter container=web
     """
-    from swarmlet.cli.container import moment
-
     template = compile_template(format_) if format_ not in ("", "json") else None
     query = {
         "filters": filters_query(filters),

@@ -11,10 +11,10 @@ from contextlib import suppress
 from posixpath import basename, dirname
 
 from swarmlet.cli.app import App, Failure, Misuse, emit
-from swarmlet.cli.archives import write_archive
+from swarmlet.cli.archives import fed, reading, write_archive
 from swarmlet.cli.declare import Choice, argument, command, option, pass_app
 from swarmlet.cli.output import human_size
-from swarmlet.cli.unpacking import fed, reading, unpack
+lazy from swarmlet.cli.unpacking import unpack
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

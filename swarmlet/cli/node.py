@@ -11,6 +11,7 @@ from swarmlet.cli.common import (
     for_each,
     format_option,
     no_trunc_option,
+    own_or,
     quiet_option,
     tasks_options,
 )
@@ -90,11 +91,6 @@ def _row(
         "TLSStatus": tls,
         "EngineVersion": document["Description"]["Engine"]["EngineVersion"],
     }
-
-
-def own_or(app: App, name: str) -> str:
-    """`self` is the node that answers."""
-    return str(app.client.get("/info")["Swarm"]["NodeID"]) if name == "self" else name
 
 
 @command()

@@ -410,7 +410,7 @@ def rm(app: App, services: tuple[str, ...], detach: bool, quiet: bool) -> None:
 
     swarmlet service rm web
     """
-    from swarmlet.cli.watch import watch_removal
+    from swarmlet.cli import watch
     from swarmlet.client.sync import ClientError
 
     removed: dict[str, str] = {}
@@ -430,7 +430,7 @@ def rm(app: App, services: tuple[str, ...], detach: bool, quiet: bool) -> None:
     with suppress(KeyboardInterrupt):  # the change is made
         for id_, name in () if detach else removed.items():
             try:
-                watch_removal(app.client, id_, name, quiet=quiet)
+                watch.watch_removal(app.client, id_, name, quiet=quiet)
             except (ClientError, Failure) as exc:
                 failed.append(str(exc))
     if failed:
@@ -446,9 +446,9 @@ def _watch(
     wants_rollback: bool = False,
 ) -> None:
     """*names* of services by their ids; "" for one that the daemon has chosen."""
-    from swarmlet.cli.watch import Watcher
+    from swarmlet.cli import watch
 
-    watcher = Watcher(app.client, quiet=quiet)
+    watcher = watch.Watcher(app.client, quiet=quiet)
     for id_, given in names.items():
         name = given or app.client.get(f"/services/{id_}")["Spec"]["Name"]
         watcher.add(id_, name, fresh=fresh, wants_rollback=wants_rollback)

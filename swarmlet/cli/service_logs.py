@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cache
 
 from swarmlet.cli.app import App
-from swarmlet.cli.container import moment
+from swarmlet.cli.common import moment
 from swarmlet.cli.declare import Option, add_options, argument, command, pass_app
 from swarmlet.cli.logstream import print_log
 from swarmlet.cli.tasks import place_of

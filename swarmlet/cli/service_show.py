@@ -12,6 +12,7 @@ from swarmlet.cli.common import (
     for_each,
     format_option,
     no_trunc_option,
+    own_or,
     quiet_option,
     tasks_options,
 )
@@ -182,8 +183,6 @@ def tasks_of(app: App, kind: str, ids: list[str], filters: Any) -> list[Any]:
     """The tasks of the services or nodes with these *ids* that match the *filters* of flags."""
     query = filters_query(filters) or {}
     if "self" in query.get("node", ()):
-        from swarmlet.cli.node import own_or
-
         query["node"] = [own_or(app, name) for name in query["node"]]
     # Several values of one filter widen it, so one of this *kind* is not joined with the ids.
     narrow = {kind: ids} if len(ids) <= FILTER_IDS_MAX else {}

@@ -171,12 +171,12 @@ def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
 
 def _wait_for_end(app: App, services: list[str]) -> list[str]:
     """Return why the wait was given up, if it was."""
-    from swarmlet.cli.watch import watch_removal
+    from swarmlet.cli import watch
 
     try:
         with suppress(KeyboardInterrupt):  # all is removed, so ctrl-c ends only the wait
             for id_ in services:
-                watch_removal(app.client, id_, id_, quiet=True)
+                watch.watch_removal(app.client, id_, id_, quiet=True)
     except Failure as exc:
         return [str(exc)]
     return []

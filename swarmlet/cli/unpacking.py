@@ -9,9 +9,8 @@ from __future__ import annotations
 import errno
 import os
 import stat
-import threading
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from typing import IO
 
@@ -23,8 +22,6 @@ from swarmlet.images.tarstream import Blocks, Entry, Kind, Parts, TarReader, spl
 #: As many files as ext4 can have: only the disk limits a copy.
 ENTRIES_MAX = 2**32
 READ_BYTES = 1 << 16
-#: Seconds for a thread to notice that nobody reads what it writes.
-FEED_TIMEOUT = 1.0
 
 
 def unpack(file: IO[bytes], folder: str, name: str, *, keep_owners: bool) -> int:
@@ -120,39 +117,3 @@ class _Extractor(Extractor):
         if os.path.commonpath((self._folder, target)) != self._folder:
             raise Failure(f"{self.path_of(path)} is a link, which leads out of {self._folder}")
         return b"/" + os.fsencode(os.path.relpath(target, self._folder))
-
-
-@contextmanager
-def reading(pieces: Iterable[bytes]) -> Iterator[IO[bytes]]:
-    """The pieces as a file."""
-    with fed(lambda out: out.writelines(pieces)) as file:
-        yield file
-        while file.read(READ_BYTES):
-            pass  # padding behind the archive's end
-
-
-@contextmanager
-def fed(write: Callable[[IO[bytes]], object]) -> Iterator[IO[bytes]]:
-    """Give a file of what *write* writes meanwhile, in a thread.
-
-    Raises what *write* did: that explains whatever else went wrong.
-    """
-    reader, writer = os.pipe()
-    failures: list[Exception] = []
-
-    def feed() -> None:
-        try:
-            with suppress(BrokenPipeError), os.fdopen(writer, "wb") as out:
-                write(out)
-        except Exception as exc:
-            failures.append(exc)
-
-    thread = threading.Thread(target=feed, daemon=True)
-    thread.start()
-    try:
-        with os.fdopen(reader, "rb") as file:
-            yield file
-    finally:
-        thread.join(FEED_TIMEOUT)
-        if failures:
-            raise failures[0]

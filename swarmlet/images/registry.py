@@ -23,7 +23,6 @@ import trio
 
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.images.auth import Authorization
-from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.credentials import Credentials
 from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.endpoint import Endpoint
@@ -44,7 +43,6 @@ from swarmlet.images.manifest import (
     INDEXES,
     MANIFESTS,
     Descriptor,
-    Platform,
     decode_manifest_untrusted,
 )
 from swarmlet.images.policy import RegistryPolicy, plain_host
@@ -58,7 +56,6 @@ from swarmlet.images.reference import (
     is_digest,
 )
 from swarmlet.images.responses import read_count, seconds_until, words_of
-from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import STALL, BlobStream
 
 logger = logging.getLogger(__name__)
@@ -509,31 +506,3 @@ async def _ask_mirrors[T](
             reason = str(error) or f"no answer in {MIRROR_PATIENCE:g} s"
             logger.info("mirror skipped source=%s reason=%s", source, reason)
     return None
-
-
-async def pull(
-    store: ImageStore,
-    reference: Reference,
-    *,
-    credentials: Credentials | None = None,
-    rng: random.Random | None = None,
-    platform: Platform | None = None,
-    by_hand: bool = True,
-) -> ImageRecord:
-    """Bring *reference* from its registry, or from a mirror of that, and give it its name.
-
-    It is for this host, or for those with *platform*. With a digest it moves no tag, as in Docker.
-    Unless it is *by_hand*, it gets no tag and goes when nothing needs it.
-
-    Raises:
-        ImageNotFound, RegistryDenied, RegistryUnavailable, RegistryError: As the registry says.
-        What ImageStore.fetch raises.
-    """
-    check_registry(reference)
-    async with open_sources(
-        reference, store.registries, credentials=credentials, rng=rng
-    ) as sources:
-        pinned = await resolve_by_first(sources)
-        return await store.fetch(
-            pinned.digest, *sources, reference=str(reference), platform=platform, by_hand=by_hand
-        )

@@ -25,10 +25,10 @@ from swarmlet.http.listeners import serve_tcp
 from swarmlet.images.blobs import Blobs
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.manifest import OCI_INDEX, OCI_MANIFEST, Descriptor, Platform
+from swarmlet.images.pull import pull
 from swarmlet.images.push import push
 from swarmlet.images.reference import digest_of, parse_reference
 from swarmlet.images.registry import Registry as Client
-from swarmlet.images.registry import pull
 from swarmlet.images.store import ImageStore
 from tests.images.making import (
     describe,

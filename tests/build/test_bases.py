@@ -20,8 +20,8 @@ from swarmlet.images.manifest import (
     read_platform,
     read_platforms,
 )
+from swarmlet.images.pull import pull
 from swarmlet.images.reference import digest_of, parse_reference
-from swarmlet.images.registry import pull
 from tests.build.yard import Yard
 from tests.images.busybox import busybox_rootfs
 from tests.images.making import make_image, make_index, tar_of

@@ -16,9 +16,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarmlet.cli.app import Failure
-from swarmlet.cli.archives import write_archive
+from swarmlet.cli.archives import reading, write_archive
 from swarmlet.cli.cp import _copy_in, _where_into, pack, split_place
-from swarmlet.cli.unpacking import reading, unpack
+from swarmlet.cli.unpacking import unpack
 from swarmlet.client.sync import Refused, Unreachable
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
 

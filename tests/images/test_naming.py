@@ -17,8 +17,8 @@ from swarmlet.http.exchange import Response
 from swarmlet.images import eviction, registry
 from swarmlet.images.errors import BadReference, ImageNotFound, RegistryDenied, RegistryUnavailable
 from swarmlet.images.manifest import Descriptor
+from swarmlet.images.pull import pull
 from swarmlet.images.reference import parse_reference
-from swarmlet.images.registry import pull
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeId
 from tests.images.making import MadeImage, make_image, oci_archive, stream, tar_of

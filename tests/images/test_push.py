@@ -31,9 +31,9 @@ from swarmlet.images.manifest import (
     encode_manifest,
 )
 from swarmlet.images.manifestlists import push_list, read_images
+from swarmlet.images.pull import pull
 from swarmlet.images.push import Departures, Pushed, find_address, find_names, push
 from swarmlet.images.reference import Reference, parse_reference
-from swarmlet.images.registry import pull
 from swarmlet.images.store import ImageStore
 from swarmlet.util.waiting import for_each
 from tests.images.making import (

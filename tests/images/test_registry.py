@@ -33,8 +33,9 @@ from swarmlet.images.http import READ_TIMEOUT
 from swarmlet.images.lookup import look_up
 from swarmlet.images.manifest import FOREIGN_LAYER, OCI_INDEX, OCI_LAYER, Platform
 from swarmlet.images.policy import RegistryPolicy
+from swarmlet.images.pull import pull
 from swarmlet.images.reference import Reference, parse_reference
-from swarmlet.images.registry import Registry, pull
+from swarmlet.images.registry import Registry
 from swarmlet.images.store import ImageStore
 from swarmlet.images.tags import Tags
 from tests.images.making import digest_of, make_image, make_index, oci_archive, tar_of

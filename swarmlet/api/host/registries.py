@@ -88,7 +88,8 @@ def _pull(call: Call) -> Answer:
     reference = parse_reference(with_tag(name, tag))
     # Loaded when it is used: it brings TLS and much else with it.
     from swarmlet.images.credentials import decode_credentials_untrusted
-    from swarmlet.images.registry import pull, tags_of
+    from swarmlet.images.pull import pull
+    from swarmlet.images.registry import tags_of
 
     store = call.node.images
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
