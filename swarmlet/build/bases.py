@@ -29,6 +29,9 @@ from swarmlet.images.errors import BadReference, BlobNotFound, ImageError, Image
 from swarmlet.images.manifest import Platform, rank
 from swarmlet.images.peers import complete_image, find_image
 from swarmlet.images.reference import NO_REGISTRY, is_digest, parse_reference
+lazy from swarmlet.images.credentials import decode_credentials_untrusted
+lazy from swarmlet.images.pull import pull
+lazy from swarmlet.images.registry import check_registry, open_sources, resolve_by_first
 
 IMAGE, LAYOUT, LOCAL = "docker-image://", "oci-layout://", "local:"
 
@@ -93,9 +96,6 @@ class Bases:
             found = await (self._find_own(name) if is_own else self._find_for(name, platform))
             if found is not None:
                 return await self._check(name, found, platform)
-        from swarmlet.images.credentials import decode_credentials_untrusted
-        from swarmlet.images.pull import pull
-        from swarmlet.images.registry import check_registry, open_sources, resolve_by_first
 
         reference = parse_reference(name)
         await self._site.note(f"Pulling {reference.familiar}")

@@ -21,7 +21,6 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, supp
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -46,9 +45,9 @@ from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import NoSpace
 from swarmlet.images.store import ImageStore
 from swarmlet.util.waiting import Turns, leaf_of, run_long
-
-if TYPE_CHECKING:
-    from swarmlet.build.buildkit.control import Control
+lazy from swarmlet.build.buildkit.control import Control
+lazy from swarmlet.build.remotecache import open_caches, write_caches
+lazy from swarmlet.build.subrequests import Answered, answer
 
 logger = logging.getLogger(__name__)
 
@@ -84,8 +83,6 @@ class Builder:
     @cached_property
     def kit(self) -> Control:
         """BuildKit's protocol. Raises ImportError without the packages of the extra `build`."""
-        from swarmlet.build.buildkit.control import Control
-
         return Control(self, self._images)
 
     async def build(
@@ -273,14 +270,10 @@ class Builder:
                 for platform in platforms
             ]
             if request.question:
-                from swarmlet.build.subrequests import Answered, answer
-
                 raise Answered(answer(request.question, dockerfile, plans[0]))
             check(dockerfile)
             offers = None
             if request.cache_from or request.cache_to:
-                from swarmlet.build.remotecache import open_caches, write_caches
-
                 offers = await stack.enter_async_context(open_caches(site))
             made, recipes, first = [], [], 1
             for plan in plans:

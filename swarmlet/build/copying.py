@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from functools import partial
 from itertools import accumulate, takewhile
 from typing import TYPE_CHECKING
+lazy from concurrent.futures import ThreadPoolExecutor
 
 from swarmlet.build.errors import BuildError
 from swarmlet.build.modes import apply_mode
@@ -44,7 +45,7 @@ from swarmlet.util.numerals import is_number
 from swarmlet.util.records import dataclass
 
 if TYPE_CHECKING:
-    from concurrent.futures import Future, ThreadPoolExecutor
+    from concurrent.futures import Future
 
 #: A file of this size is worth a second thread.
 COPY_BYTES = 1 << 20
@@ -472,8 +473,6 @@ class Copier:
             os.close(reader)
             raise
         if is_for_second:
-            from concurrent.futures import ThreadPoolExecutor  # many builds do without it
-
             self._second = self._second or ThreadPoolExecutor(1)
             self._beside = self._second.submit(self._fill, reader, writer, found)
         else:

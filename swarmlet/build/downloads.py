@@ -11,14 +11,17 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+lazy import subprocess
 lazy import urllib.parse
 lazy from email.utils import parsedate_to_datetime
+lazy from urllib.parse import parse_qsl, unquote
 
 from swarmlet.build.errors import BuildError
 from swarmlet.files.urls import hide_logins
 from swarmlet.images.errors import RegistryError
 from swarmlet.util.records import dataclass
 lazy from swarmlet.images.downloading import fetch
+lazy from swarmlet.images.proxies import settings
 
 #: Seconds without a byte after which a server is given up.
 PATIENCE = 120.0
@@ -64,8 +67,6 @@ class _Wanted:
 
 
 def _read_link(link: str) -> _Wanted:
-    from urllib.parse import parse_qsl
-
     address, _, rest = link.partition("#")
     address, _, query = address.partition("?")
     said = dict(zip(("ref", "subdir"), rest.split(":", 1), strict=False))
@@ -133,8 +134,6 @@ def clone(link: str, folder: Path, *, keeps_git: bool = False, checksum: str = "
 
 def _without_login(address: str) -> tuple[str, dict[str, str]]:
     """Return it, and variables by which Git gets the login: any user can see a command's words."""
-    from urllib.parse import unquote
-
     found = re.match(r"(https?://)([^/]*)@([^/]*)", address)
     if found is None:
         return address, {}
@@ -162,8 +161,6 @@ def _without_login(address: str) -> tuple[str, dict[str, str]]:
 
 
 def _proxies_for_git() -> dict[str, str]:
-    from swarmlet.images.proxies import settings
-
     found = {
         name: text.replace("socks5://", "socks5h://") for name, text in settings(os.environ).items()
     }
@@ -186,8 +183,6 @@ def _tidy(git: Callable[[tuple[str, ...]], str], folder: Path) -> None:
 
 
 def _git(link: str, folder: Path, environment: Mapping[str, str], words: tuple[str, ...]) -> str:
-    import subprocess  # most builds need no repository
-
     try:
         done = subprocess.run(  # noqa: TID251 (this process has no Trio)
             ["git", "-c", "core.logAllRefUpdates=false", *words],

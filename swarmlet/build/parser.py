@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import field, replace
+lazy import difflib
 
 from swarmlet.build.errors import DOCKERFILE, DockerfileError
 from swarmlet.files.textfiles import NotText, decode
@@ -225,8 +226,6 @@ def _read_one(parts: _Parts, line: int, last: int, escape: str, file: str) -> In
         word.upper(), rest[0] if rest else "", line, last, (), (), text, places, file
     )
     if instruction.word not in INSTRUCTIONS:
-        import difflib  # every build reads this module
-
         hint = ""
         if near := difflib.get_close_matches(instruction.word, INSTRUCTIONS, n=1):
             hint = f"; did you mean {near[0]}?"

@@ -44,6 +44,7 @@ from swarmlet.images.registry import Registry
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import BlobSource
 from swarmlet.util.records import dataclass
+lazy from swarmlet.images.push import Document, Piece, PushContent, send_parcel
 
 LATEST = "latest"
 
@@ -242,8 +243,6 @@ async def _push(
     layers: Sequence[Descriptor],
     offers: Offers,
 ) -> None:
-    from swarmlet.images.push import Document, Piece, PushContent, send_parcel
-
     name = parse_reference(place.name)
     parcel = PushContent(
         documents=(Document(manifest, OCI_MANIFEST),),

@@ -19,6 +19,7 @@ from swarmlet.images.reference import Digest, Reference
 from swarmlet.images.transfer import BlobSource
 from swarmlet.model import Ulimit
 from swarmlet.util.records import dataclass
+lazy from swarmlet.build.ocilayout import FolderStore
 
 #: `--allow`: what a RUN --security=insecure needs.
 INSECURE = "security.insecure"
@@ -206,6 +207,5 @@ class BuildRequest:
         """Return the OCI layout *folder*, of an image or of a cache that need not be there yet."""
         if self.ask_store is not None:
             return self.ask_store(f"oci:{folder}" if is_image else f"local:{folder}")
-        from swarmlet.build.ocilayout import FolderStore
 
         return FolderStore(folder)

@@ -9,11 +9,12 @@ import errno
 import os
 import sys
 
+lazy from swarmlet.client.sync import Client
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # typing takes 3 ms to load
     from collections.abc import Callable
 
-    from swarmlet.client.sync import Client
 
 #: The same as swarmlet.client.sync.DEFAULT_HOST, which is not imported for `--help`.
 DEFAULT_HOST = "unix:///run/swarmlet/swarmlet.sock"
@@ -46,8 +47,6 @@ class App:
     @property
     def client(self) -> Client:
         if self._client is None:
-            from swarmlet.client.sync import Client
-
             self._client = Client(self.host, warn=self._warn)
         return self._client
 

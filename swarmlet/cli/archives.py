@@ -6,6 +6,7 @@ import io
 import os
 import sys
 from contextlib import ExitStack, contextmanager, suppress
+lazy import tempfile
 lazy import threading
 
 from swarmlet.cli.app import App, Failure
@@ -85,8 +86,6 @@ def write_archive(output: str, ask: Callable[[], Iterable[bytes]]) -> None:
 
 def _write_file(output: str, pieces: Iterable[bytes]) -> None:
     """Raises Failure."""
-    import tempfile  # builds import this module, too
-
     try:
         if os.path.exists(output) and not os.path.isfile(output):
             with open(output, "wb") as out:  # a pipe or a device

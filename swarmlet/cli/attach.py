@@ -14,10 +14,13 @@ import signal
 import sys
 from _socket import SHUT_WR
 from contextlib import closing, contextmanager, suppress
+lazy import termios
+lazy import tty
 
 from swarmlet.cli.app import Failure
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
 from swarmlet.docker.multiplexing import STDERR, FrameReader
+lazy from swarmlet.client.sync import ClientError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -159,9 +162,6 @@ def _write(fd: int, data: bytes) -> None:
 @contextmanager
 def raw_terminal() -> Iterator[None]:
     """Every key is the container's; afterwards all is as it was."""
-    import termios
-    import tty
-
     fd = sys.stdin.fileno()
     before = termios.tcgetattr(fd)
     try:
@@ -192,8 +192,6 @@ def told_size(resize: Callable[[int, int], Any]) -> Iterator[None]:
 @contextmanager
 def proxied_signals(send: Callable[[str], Any], container: str) -> Iterator[None]:
     """Signals to this process go to the container's. Raises Failure at the last of ENDINGS_MAX."""
-    from swarmlet.client.sync import ClientError
-
     endings = 0
 
     def tell(number: int, _: object) -> None:

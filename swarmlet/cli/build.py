@@ -10,7 +10,11 @@ import time
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, Any
+
+lazy from rich.console import Console
+lazy from rich.live import Live
+lazy from rich.text import Text
 
 from swarmlet.build.patterns import Ignored, dockerfile_names, ignore_files
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
@@ -39,9 +43,8 @@ from swarmlet.cli.terminal import can_redraw
 from swarmlet.docker.parsing import parse_extra_host, parse_pairs, parse_ulimit
 from swarmlet.docker.units import NO, parse_size
 from swarmlet.util.numerals import SHORT_ID
-
-if TYPE_CHECKING:
-    from rich.text import Text
+lazy from swarmlet.cli.pull import push
+lazy from swarmlet.docker.logins import LoginError, Logins
 
 DOCKERFILE = "Dockerfile"
 #: What --call asks for, and BuildKit's word for it.
@@ -241,8 +244,6 @@ def build(app: App, context: str, dockerfile: str, **given: Any) -> None:
             return
         write_results(app, built, outputs, given)
         if given["push"]:
-            from swarmlet.cli.pull import push
-
             for name in given["names"]:
                 push(app, name, source=built["digest"], quiet=given["quiet"], out=progress)
 
@@ -388,7 +389,6 @@ def _read_agent(text: str) -> tuple[str, str]:
 
 def _users_settings() -> tuple[dict[str, str], dict[str, str]]:
     """This user's logins, for base images that not everybody may have, and proxies for steps."""
-    from swarmlet.docker.logins import LoginError, Logins
 
     def warn(fault: object) -> None:
         progress(f"warning: {fault}; asking without a login")
@@ -520,9 +520,6 @@ class _Drawn:
         self._began = began
         self._live: Any = None
         if draws:
-            from rich.console import Console
-            from rich.live import Live
-
             self._console = Console(highlight=False, markup=False, stderr=True, force_terminal=True)
             self._live = Live(
                 console=self._console,
@@ -532,8 +529,6 @@ class _Drawn:
             )
 
     def _draw(self) -> Text:
-        from rich.text import Text
-
         width, height = self._console.size
         lines = self._tree.draw(time.monotonic() - self._began, width, height)
         return Text("\n", no_wrap=True, overflow="crop").join(map(Text, lines))

@@ -17,6 +17,7 @@ from typing import IO
 from swarmlet.build.patterns import BadPattern, Ignored, ignore_files, read_ignore_file
 from swarmlet.cli.app import Failure
 from swarmlet.files.tarheaders import encode_head
+lazy from swarmlet.images.compression import sniff
 
 PIECE_BYTES = 256 * 1024
 #: Where a tar says that it is one.
@@ -149,8 +150,6 @@ def _content(file: IO[bytes], size: int) -> Iterator[bytes]:
 
 def send_file(file: IO[bytes]) -> tuple[bytes | None, Iterator[bytes]]:
     """Return the Dockerfile if *file* is one, and else none and the tar that it is."""
-    from swarmlet.images.compression import sniff  # most contexts are folders
-
     first = file.read(PIECE_BYTES)
     if sniff(first) or first[USTAR] == b"ustar":
         return None, _chain(first, file)

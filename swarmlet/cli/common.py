@@ -4,9 +4,16 @@ from __future__ import annotations
 
 import sys
 import time
+lazy import random
+
+lazy import click
 
 from swarmlet.cli.app import Failure
 from swarmlet.cli.declare import Parsed, option, refused_flag, refused_option
+lazy from swarmlet.client.sync import ClientError, Refused
+lazy from swarmlet.docker.parsing import NANOSECONDS, parse_duration
+lazy from swarmlet.docker.times import parse_moment
+lazy from swarmlet.files.textfiles import decode
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,8 +40,6 @@ def refused[F: Callable[..., Any]](
 
 def read_password(file: IO[bytes], flag: str) -> str:
     """Return the text in *file* without its last line's end. Raises Failure that names *flag*."""
-    from swarmlet.files.textfiles import decode
-
     try:
         return decode(file.read()).rstrip("\n")
     except (OSError, ValueError) as exc:
@@ -102,8 +107,6 @@ def listed(texts: Iterable[str]) -> tuple[str, ...]:
 
 def for_each(names: tuple[str, ...], act: Callable[[str], None]) -> None:
     """Act on every name, also after one has failed. Raises Failure if any has."""
-    from swarmlet.client.sync import ClientError
-
     failed: list[str] = []
     for name in names:
         try:
@@ -133,8 +136,6 @@ def ask(warning: str, *, unasked: str) -> None:
 
 def prompt(title: str, *, hidden: bool = False, twice: bool = False) -> str:
     """Ask at the terminal. Raises KeyboardInterrupt: nobody wants to answer."""
-    import click
-
     try:
         return str(click.prompt(title, hide_input=hidden, confirmation_prompt=twice))
     except click.Abort:
@@ -143,8 +144,6 @@ def prompt(title: str, *, hidden: bool = False, twice: bool = False) -> str:
 
 def confirm(question: str) -> None:
     """Raises KeyboardInterrupt for another answer than yes."""
-    import click
-
     try:
         click.confirm(question, abort=True)
     except click.Abort:
@@ -165,8 +164,6 @@ def change(app: App, path: str, send: Callable[[Any], None], document: Any = Non
 
     Flags say what is to differ, so if another client came first they apply to what that has left.
     """
-    from swarmlet.client.sync import Refused  # not for --help and completion
-
     tries = 1
     while True:
         document = document or app.client.get(path)
@@ -176,7 +173,6 @@ def change(app: App, path: str, send: Callable[[Any], None], document: Any = Non
         except Refused as exc:
             if not exc.is_overtaken or tries == TRIES_MAX:
                 raise
-        import random
 
         time.sleep(random.uniform(0, tries * PAUSE))  # noqa: TID251 (not in the daemon)
         document, tries = None, tries + 1
@@ -205,14 +201,12 @@ def moment(text: str) -> str | None:
     """
     if text in ("", "0"):
         return text or None
-    from swarmlet.docker.parsing import NANOSECONDS, parse_duration
 
     try:
         ago = parse_duration(text.removeprefix("-")) / NANOSECONDS
         return f"{time.time() + (ago if text.startswith('-') else -ago):.6f}"
     except ValueError:
         pass
-    from swarmlet.docker.times import parse_moment
 
     try:
         at = parse_moment(text)

@@ -7,10 +7,12 @@ the shell without proposals, and says nothing.
 from __future__ import annotations
 
 import os
+lazy import signal
 
 from swarmlet.cli.app import App, emit
 from swarmlet.cli.declare import Choice, Command, Option, argument, command
 from swarmlet.cli.table import COMMANDS, GROUPS, find, load
+lazy from swarmlet.client.sync import ClientError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -161,7 +163,6 @@ def _names(app: App, metavar: str, current: str) -> Iterable[tuple[str, str]]:
         not kinds and any(word in metavar for word in FILE_WORDS)
     ):
         return [(FILES, "")]
-    import signal
 
     signal.signal(signal.SIGALRM, lambda *_: os._exit(1))
     signal.alarm(PATIENCE_SECONDS)
@@ -197,8 +198,6 @@ def _listed(path: str, what: str) -> Callable[[Any], Iterable[tuple[str, str]]]:
 
 def _services(client: Any) -> Iterable[tuple[str, str]]:
     """None on a node that is in no swarm, beside whose containers they are asked for."""
-    from swarmlet.client.sync import ClientError
-
     try:
         return list(_listed("/services", "service")(client))
     except ClientError:

@@ -26,6 +26,10 @@ from swarmlet.cli.output import (
     show,
 )
 from swarmlet.util.texts import shortened
+lazy from swarmlet.cli.logstream import print_log
+lazy from swarmlet.cli.service_logs import show_logs
+lazy from swarmlet.cli.tasks import service_named
+lazy from swarmlet.client.sync import Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -166,17 +170,11 @@ def logs(
 
     swarmlet logs --follow --tail 20 web
     """
-    from swarmlet.cli.logstream import print_log
-    from swarmlet.cli.service_logs import show_logs
-    from swarmlet.client.sync import Refused
-
     asked: dict[str, Any] = {"follow": follow, "tail": tail, "timestamps": timestamps, "part": part}
     asked |= {"since": since, "until": until}
     try:
         config = app.client.get(f"/containers/{container}/json")["Config"]
     except Refused as exc:
-        from swarmlet.cli.tasks import service_named
-
         if exc.status != 404 or (service := service_named(app, container)) is None:
             raise
         template = service["Spec"]["TaskTemplate"]

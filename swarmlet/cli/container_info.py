@@ -30,6 +30,7 @@ from swarmlet.cli.output import (
 )
 from swarmlet.cli.terminal import can_redraw
 from swarmlet.util.numerals import is_number
+lazy from swarmlet.client.sync import Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -87,8 +88,6 @@ def inspect(app: App, names: tuple[str, ...], format_: str, size: bool, kind: st
 
 
 def _find(app: App, name: str, kind: str | None, size: bool) -> Any:
-    from swarmlet.client.sync import Refused
-
     for each, path in PLACES:
         if kind not in (None, each):
             continue

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import contextmanager, suppress
+lazy import json
 
 from swarmlet.cli.app import Failure, Misuse
 from swarmlet.cli.declare import Between, Choice, Option, Parsed
@@ -562,7 +563,6 @@ def _security(text: str) -> str:
     name, _, value = text.partition("=" if "=" in text else ":")
     if name != "seccomp" or value in ("", "unconfined", "builtin"):
         return text
-    import json
 
     try:
         return f"seccomp={json.dumps(json.loads(_read(value)))}"

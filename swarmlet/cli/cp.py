@@ -9,16 +9,18 @@ import stat
 import sys
 from contextlib import suppress
 from posixpath import basename, dirname
+lazy import tarfile
 
 from swarmlet.cli.app import App, Failure, Misuse, emit
 from swarmlet.cli.archives import fed, reading, write_archive
 from swarmlet.cli.declare import Choice, argument, command, option, pass_app
 from swarmlet.cli.output import human_size
+lazy from swarmlet.cli.stack_export import export_stack
 lazy from swarmlet.cli.unpacking import unpack
+lazy from swarmlet.client.sync import Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    import tarfile
     from typing import IO, Any
 
 
@@ -82,8 +84,6 @@ def _stat(app: App, container: str, path: str) -> dict[str, Any]:
 def _copy_out(
     app: App, container: str, path: str, target: str, follow: bool, keep_owners: bool
 ) -> int:
-    from swarmlet.client.sync import Refused
-
     if not path:
         raise Misuse(f"{container}: names no path; write {container}:/etc, for example")
     own_name = ""
@@ -146,8 +146,6 @@ def _copy_in(
 
 def _where_into(app: App, container: str, path: str, source: str, follow: bool) -> tuple[str, str]:
     """The container's folder to put the archive in, and the name that it begins with."""
-    from swarmlet.client.sync import Refused
-
     is_folder = os.path.isdir(source) and (follow or not os.path.islink(source))
     content_alone = os.path.basename(source.rstrip("/")) == "."
     name = "." if content_alone else os.path.basename(os.path.normpath(source))
@@ -173,8 +171,6 @@ def _where_into(app: App, container: str, path: str, source: str, follow: bool) 
 
 def pack(out: IO[bytes], source: str, name: str, *, follow: bool) -> int:
     """Write *source* as an archive that begins with *name*; return the size of its files."""
-    import tarfile
-
     sizes = [0]
 
     def count(info: tarfile.TarInfo) -> tarfile.TarInfo | None:
@@ -226,8 +222,6 @@ def export(app: App, container: str, output: str, form: str | None) -> None:
     swarmlet export --as compose shop > compose.yaml
     """
     if form:
-        from swarmlet.cli.stack_export import export_stack
-
         export_stack(app, container, output, form)
         return
     write_archive(output, lambda: app.client.stream("GET", f"/containers/{container}/export"))

@@ -9,6 +9,8 @@ from pathlib import Path
 from swarmlet.cli.app import emit
 from swarmlet.cli.declare import command, option
 from swarmlet.cli.terminal import paint
+lazy from swarmlet.setup import doctor as examination
+lazy from swarmlet.setup import install
 
 #: How a status looks: a word for everybody, a colour for a terminal.
 COLOURS = {"found": "green", "degraded": "yellow", "missing": "red", "unknown": "yellow"}
@@ -41,9 +43,6 @@ def doctor(
 
     swarmlet doctor --problems
     """
-    from swarmlet.setup import doctor as examination
-    from swarmlet.setup import install
-
     settings = install.configured_settings()
     places, (own_port, own_data_port) = install.places_in(settings), install.ports_in(settings)
     findings = examination.examine(

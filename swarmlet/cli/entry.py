@@ -15,6 +15,9 @@ from swarmlet import VERSION
 from swarmlet.cli.app import App, emit, guard, prepare_streams
 from swarmlet.cli.declare import value_in
 from swarmlet.cli.table import GROUPS, find, load
+lazy from swarmlet.cli import help as helping
+lazy from swarmlet.cli import main as by_click
+lazy from swarmlet.cli.completion import propose
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,15 +50,12 @@ def run(words: list[str]) -> int:
     if rest in (["--version"], ["-v"]):
         return guard(lambda: emit(f"swarmlet {VERSION}"))
     if rest[0] == "__complete" and len(rest) > 1:
-        from swarmlet.cli.completion import propose
-
         return guard(lambda: propose(App(host), rest[1:]))
     name, place, taken = find(rest)
     for command in load(place) if place else ():
         values = read_plain(rest[taken:], command)
         if values is not None:
             return _call(App(host), command, values, name)
-    from swarmlet.cli import main as by_click
 
     return by_click.run(words)
 
@@ -67,7 +67,6 @@ def _read_help(words: list[str]) -> str | None:
     name, place, taken = find(names)
     if taken != len(names) or (names and name not in GROUPS and not (is_asked and place)):
         return None
-    from swarmlet.cli import help as helping
 
     if not names:
         return helping.root_help()

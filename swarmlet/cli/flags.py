@@ -17,6 +17,8 @@ from swarmlet.docker.parsing import (
 )
 from swarmlet.docker.units import parse_size
 from swarmlet.util.numerals import is_number
+lazy from swarmlet.docker.placement import tight_constraint
+lazy from swarmlet.fields.values import plain_path
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,14 +51,10 @@ def last_of_each(entries: list[Any], key: Callable[[Any], Any]) -> list[Any]:
 
 
 def path_key(path: str) -> str:
-    from swarmlet.fields.values import plain_path
-
     return plain_path(path)
 
 
 def constraint_key(text: str) -> str:
-    from swarmlet.docker.placement import tight_constraint  # `re` is slow to load
-
     return tight_constraint(text)
 
 

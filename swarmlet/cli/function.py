@@ -4,12 +4,28 @@ from __future__ import annotations
 
 import os
 import sys
+lazy import http.client
+lazy import json
+lazy from base64 import b64encode
+lazy from http.client import HTTPException
+lazy from urllib.parse import quote, urlencode, urlsplit
 
 from swarmlet.cli.app import App, Failure, emit
 from swarmlet.cli.common import for_each, format_option, quiet_option, read_password
 from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import show
 from swarmlet.docker.parsing import parse_duration, parse_pair
+lazy from swarmlet.addons.functions.gateway import run
+lazy from swarmlet.cli.wasm import image_of
+lazy from swarmlet.client.interim import FinalResponse
+lazy from swarmlet.docker.localauth import (
+    GATEWAY_PASSWORD,
+    NONCE,
+    PROOF,
+    beside_socket,
+    gateway_proof,
+)
+lazy from swarmlet.files.tlskeys import default_context
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -79,8 +95,6 @@ def serve(
 
     swarmlet function serve --listen 10.0.0.5:8080 --password-file /etc/swarmlet/functions
     """
-    from swarmlet.addons.functions.gateway import run
-
     seconds = (parse_duration(timeout) if isinstance(timeout, str) else timeout) / 1e9
     password = _read_password(password_file)
     run(app.host, listen, seconds, password, proxies=proxies, callbacks=callbacks)
@@ -111,11 +125,8 @@ def deploy(app: App, name: str, image: str, **options: Any) -> None:
     swarmlet function deploy --image functions/nodeinfo nodeinfo
     """
     target = "/system/functions"
-    if image.endswith(".wasm"):
-        from swarmlet.cli.wasm import image_of
-
-        if (made := image_of(app, image)) != image:  # no registry knows it
-            image, target = made, f"{target}?queryRegistry=false"
+    if image.endswith(".wasm") and (made := image_of(app, image)) != image:
+        image, target = made, f"{target}?queryRegistry=false"  # no registry knows it
     document = {
         "service": name,
         "image": image,
@@ -173,8 +184,6 @@ def invoke(
 
     swarmlet function invoke figlet < hello.txt
     """
-    from urllib.parse import quote, urlencode
-
     body = b"" if sys.stdin.isatty() else sys.stdin.buffer.read()
     given = [header.partition(":") for header in headers]
     sent = {key.strip(): value.strip() for key, _, value in given}
@@ -201,9 +210,6 @@ def logs(app: App, name: str, follow: bool, tail: str, since: str, **options: An
 
     swarmlet function logs --follow figlet
     """
-    import json
-    from urllib.parse import urlencode
-
     query = urlencode({"name": name, "follow": int(follow), "tail": tail, "since": since})
     rest = b""
     for piece in _Gateway(options, app).stream("GET", f"/system/logs?{query}"):
@@ -245,8 +251,6 @@ class _Gateway:
 
     def _login(self, connection: HTTPConnection, prefix: str) -> dict[str, str]:
         """Return the header with the password, if there is one for this gateway."""
-        from base64 import b64encode
-
         password = self._password
         if not password and self._app is not None:
             password = _generated_password(self._app, connection, prefix)
@@ -255,8 +259,6 @@ class _Gateway:
 
     def ask(self, method: str, target: str, document: Any = None) -> Any:
         """Return the answer's JSON, if it has any. Raises Failure."""
-        import json
-
         body = b"" if document is None else json.dumps(document).encode()
         text = b"".join(self.stream(method, target, body, {"Content-Type": "application/json"}))
         return json.loads(text) if text else None
@@ -265,12 +267,6 @@ class _Gateway:
         self, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] | None = None
     ) -> Iterator[bytes]:
         """Yield the answer's body as it comes. Raises Failure."""
-        import http.client
-        from urllib.parse import urlsplit
-
-        from swarmlet.client.interim import FinalResponse
-        from swarmlet.files.tlskeys import default_context
-
         try:
             parts = urlsplit(self.url)
             host = parts.hostname or ""
@@ -299,14 +295,6 @@ class _Gateway:
 
 def _generated_password(app: App, connection: HTTPConnection, prefix: str) -> str:
     """Return this host's gateway password if the server proves that it has it already, else ""."""
-    from swarmlet.docker.localauth import (
-        GATEWAY_PASSWORD,
-        NONCE,
-        PROOF,
-        beside_socket,
-        gateway_proof,
-    )
-
     try:
         password = beside_socket(app.host, GATEWAY_PASSWORD).read_text().strip()
     except OSError:
@@ -324,8 +312,6 @@ def _generated_password(app: App, connection: HTTPConnection, prefix: str) -> st
 
 def _body_of(answer: HTTPResponse) -> Iterator[bytes]:
     """Yield it as it comes. Raises Failure."""
-    from http.client import HTTPException
-
     try:
         while piece := answer.read1(64 * 1024):
             yield piece

@@ -18,6 +18,11 @@ from swarmlet.cli.common import (
 from swarmlet.cli.declare import argument, command, no_content_trust, option, pass_app
 from swarmlet.cli.output import ago, date_of, human_size, inspect_each, short_id, show
 from swarmlet.util.texts import shortened
+lazy from swarmlet.cli import archives
+lazy from swarmlet.cli import pull as pulling
+lazy from swarmlet.cli.archives import write_archive
+lazy from swarmlet.cli.login import auth_header
+lazy from swarmlet.client.sync import Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -78,8 +83,6 @@ def import_(
 
     swarmlet image import rootfs.tar mybox:1
     """
-    from swarmlet.cli import archives
-
     is_url = file.startswith(("http://", "https://"))
     query = {
         "fromSrc": file if is_url else "-",
@@ -109,8 +112,6 @@ def pull(app: App, name: str, all_tags: bool, quiet: bool, platform: str) -> Non
     swarmlet pull nginx:1.27
     swarmlet pull --platform linux/arm64 nginx:1.27
     """
-    from swarmlet.cli import pull as pulling
-
     if all_tags and ":" in name.rpartition("/")[2]:
         raise Misuse("tag can't be used with --all-tags/-a; name the repository alone")
     pulling.pull(app, name, all_tags=all_tags, platform=platform, quiet=quiet, out=emit)
@@ -130,8 +131,6 @@ def push(app: App, name: str, all_tags: bool, quiet: bool, platform: str) -> Non
 
     swarmlet push registry.local:5000/shop:1
     """
-    from swarmlet.cli import pull as pulling
-
     if "@" in name:
         raise Misuse("cannot push a digest reference; name a tag")
     if all_tags and ":" in name.rpartition("/")[2]:
@@ -159,8 +158,6 @@ def load(app: App, file: str, archive: str, quiet: bool, platforms: tuple[str, .
 
     swarmlet image load nginx.tar
     """
-    from swarmlet.cli import archives
-
     if archive and file != "-":
         raise Misuse("the archive is named twice; give FILE or --input")
     query = {"quiet": 1, "platform": listed(platforms)}
@@ -179,8 +176,6 @@ def save(app: App, images: tuple[str, ...], file: str, platforms: tuple[str, ...
 
     swarmlet image save --output nginx.tar nginx
     """
-    from swarmlet.cli.archives import write_archive
-
     query = {"names": images, "platform": listed(platforms)}
     write_archive(file, lambda: app.client.stream("GET", "/images/get", query=query))
 
@@ -293,7 +288,6 @@ def inspect(app: App, images: tuple[str, ...], format_: str, remote: bool, platf
     swarmlet image inspect --format '{{.Architecture}}' nginx
     swarmlet image inspect --remote --format '{{.Size}}' nginx:1.27
     """
-    from swarmlet.cli.login import auth_header
 
     def look(name: str) -> Any:
         query = {"remote": "1" if remote else None, "platform": platform or None}
@@ -373,7 +367,6 @@ def rm(
 
     swarmlet image rm nginx:1.26
     """
-    from swarmlet.client.sync import Refused
 
     def remove(name: str) -> None:
         path = f"/images/{name}"

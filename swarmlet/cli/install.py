@@ -11,6 +11,8 @@ from pathlib import Path
 from swarmlet.cli.app import Failure, emit
 from swarmlet.cli.common import ask
 from swarmlet.cli.declare import command, option
+lazy from swarmlet.setup import install as service
+lazy from swarmlet.setup import uninstall as remover
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -56,8 +58,6 @@ def install(*, no_start: bool, force: bool, **options: str | None) -> None:
 
     swarmlet install --advertise 10.0.0.5
     """
-    from swarmlet.setup import install as service
-
     words: list[str] = []
     for name, value in options.items():
         if value is not None:
@@ -87,9 +87,6 @@ def uninstall(
 
     swarmlet uninstall --purge
     """
-    from swarmlet.setup import install as service
-    from swarmlet.setup import uninstall as remover
-
     known = service.configured_places()
     where = replace(
         known,

@@ -16,6 +16,7 @@ from swarmlet.cli.declare import (
     pass_app,
 )
 from swarmlet.docker.parsing import parse_restart
+lazy from swarmlet.client.sync import Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -151,7 +152,6 @@ def rm(app: App, containers: tuple[str, ...], force: bool, volumes: bool, link: 
 
     swarmlet rm --force web
     """
-    from swarmlet.client.sync import Refused
 
     def act(name: str) -> None:
         flags = {"force": force or None, "v": volumes or None, "link": link or None}

@@ -23,6 +23,8 @@ from swarmlet.docker.multiplexing import (
     source_name,
     write_places,
 )
+lazy from swarmlet.docker.times import parse_timestamp
+lazy from swarmlet.fields.errors import SpecError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -166,9 +168,6 @@ def _times_of(parts: list[Parts]) -> list[str]:
 
 def _moment(text: str) -> float:
     """0 for what a damaged log has in the place of a time."""
-    from swarmlet.docker.times import parse_timestamp
-    from swarmlet.fields.errors import SpecError
-
     try:
         return parse_timestamp(text, "since")
     except SpecError:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+lazy from concurrent.futures import Future
+lazy from contextlib import closing, suppress
+lazy from threading import Semaphore, Thread
+
 from swarmlet.cli.app import App, Failure, progress
 from swarmlet.cli.common import format_option
 from swarmlet.cli.declare import argument, command, pass_app
 from swarmlet.cli.output import show
 from swarmlet.cli.tasks import host_names
+lazy from swarmlet.client.sync import Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -67,10 +72,6 @@ def _check_nodes(app: App, network: str | None) -> Any:
     A node excuses silent tasks that are not ready. If their own nodes say that they are on the
     network, it is asked again.
     """
-    from contextlib import suppress
-
-    from swarmlet.client.sync import Refused
-
     attached: set[str] = set()
     unsure = []
     for name, found in _ask_nodes(app, "check", network=network):
@@ -111,8 +112,6 @@ def _check_by_ipv6(app: App, nodes: list[tuple[str, str, str]]) -> Any:
     A host's own connections do not meet its firewall as clients do. *nodes* are address, id and
     name; in that order most have a neighbour on their LAN.
     """
-    from swarmlet.client.sync import Refused
-
     pairs = list(zip(nodes, [*nodes[1:], nodes[0]], strict=True))
     answers = _ask_each(app, "check", {id_: {"ipv6": to[0]} for (_, id_, _), to in pairs})
     for (_, id_, name), (_, _, other) in pairs:
@@ -155,9 +154,6 @@ def _ports_of(row: dict[str, Any]) -> str:
 
 def _ask_each(app: App, what: str, queries: dict[str, dict[str, Any]]) -> Any:
     """Return the future answer of each node, by its id as in *queries*."""
-    from concurrent.futures import Future
-    from contextlib import closing
-    from threading import Semaphore, Thread
 
     def ask(node: str, answer: Future[Any]) -> None:
         with turns, closing(App(app.host)) as own:
@@ -180,7 +176,6 @@ def _ask_nodes(app: App, what: str, **query: Any) -> Any:
     if not info["Swarm"].get("ControlAvailable"):
         yield info["Name"], app.client.get(f"/swarmlet/net/{what}", **query)
         return
-    from swarmlet.client.sync import Refused
 
     nodes = app.client.get("/nodes")
     # To a new leader all are unknown, and one that has lost the leader may have most to tell.

@@ -25,6 +25,7 @@ from swarmlet.cli.declare import (
 )
 from swarmlet.cli.output import by_name, inspect_each, label_fields, short_id, show
 from swarmlet.docker.parsing import parse_driver_options, parse_pair
+lazy from swarmlet.client.sync import Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -264,7 +265,6 @@ def rm(app: App, networks: tuple[str, ...], force: bool) -> None:
 
     swarmlet network rm shop
     """
-    from swarmlet.client.sync import Refused
 
     def remove(name: str) -> None:
         try:

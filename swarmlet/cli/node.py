@@ -18,6 +18,9 @@ from swarmlet.cli.common import (
 from swarmlet.cli.declare import Choice, Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import facts, human_memory, inspect_each, show
 from swarmlet.docker.parsing import parse_pair
+lazy from swarmlet.cli.members import human_rtt
+lazy from swarmlet.cli.service_show import show_tasks
+lazy from swarmlet.cli.watch import watch_drain
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -52,8 +55,6 @@ def ls(app: App, filters: Any, format_: str, quiet: bool, no_trunc: bool, rtt: b
     rows = [_row(n, swarm, no_trunc=no_trunc) for n in nodes]
     columns: tuple[tuple[str, str], ...] = COLUMNS
     if rtt:
-        from swarmlet.cli.members import human_rtt
-
         found = {member["ID"]: member for member in app.client.get("/swarmlet/members")}
         for row in rows:
             row["RTT"] = human_rtt(found[row["ID"]]["RTT"]) if row["ID"] in found else ""
@@ -144,8 +145,6 @@ def ps(app: App, nodes: tuple[str, ...], **options: Any) -> None:
 
     swarmlet node ps h2
     """
-    from swarmlet.cli.service_show import show_tasks
-
     names = nodes or ("self",)
     show_tasks(app, "node", names, lambda name: f"/nodes/{own_or(app, name)}", **options)
 
@@ -196,8 +195,6 @@ def update(
     _update(app, document, {k: v for k, v in changes.items() if v}, added, removed)
     print(name, flush=True)
     if availability == "drain" and not detach:
-        from swarmlet.cli.watch import watch_drain
-
         watch_drain(app.client, document["ID"], name, quiet=quiet)
 
 

@@ -7,6 +7,10 @@ same rows serve the table, `--format json` (one object a line) and templates.
 from __future__ import annotations
 
 import time
+lazy import json
+lazy import re
+lazy from datetime import UTC, datetime
+lazy from itertools import groupby
 
 from swarmlet.cli.app import Failure, Misuse, emit
 from swarmlet.cli.common import for_each
@@ -14,13 +18,12 @@ from swarmlet.docker.units import human_age
 from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.plainjson import dumps
 from swarmlet.util.texts import shortened
+lazy from swarmlet.docker.template import Template, TemplateError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from typing import Any, TypeAlias
-
-    from swarmlet.docker.template import Template
 
     #: Texts, and functions for templates.
     Row: TypeAlias = Mapping[str, Any]
@@ -71,7 +74,6 @@ def show(
 
 def by_name(rows: Iterable[Row]) -> list[Row]:
     """Return *rows* in the order that people expect: web2 before web10."""
-    from itertools import groupby
 
     def key(row: Row) -> list[tuple[str, int, str]]:
         runs = ("".join(run) for _, run in groupby(row["Name"], str.isdecimal))
@@ -96,8 +98,6 @@ def facts(rows: Iterable[tuple[str, str]]) -> list[str]:
 
 def show_documents(documents: Sequence[Any], format_: str) -> None:
     """Print what `inspect` found: indented JSON, or each through a template."""
-    import json
-
     if not format_:
         emit(json.dumps(documents, indent=4, ensure_ascii=False))
     elif format_ == "json":
@@ -170,8 +170,6 @@ def clean_texts(document: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _render_custom_table(rows: Sequence[Row], columns: Columns, text: str) -> list[str]:
-    import re
-
     text = text.replace("\\t", "\t").replace("\\n", "\n")
     template = compile_template(text)
     headers = {name: header for header, name in columns}
@@ -202,8 +200,6 @@ def label_fields(labels: Mapping[str, str] | None) -> dict[str, Any]:
 
 
 def compile_template(text: str) -> Template:
-    from swarmlet.docker.template import Template, TemplateError  # most commands need none
-
     try:
         return Template(text.replace("\\t", "\t").replace("\\n", "\n"))
     except TemplateError as exc:
@@ -211,8 +207,6 @@ def compile_template(text: str) -> Template:
 
 
 def render(template: Template, value: Any) -> str:
-    from swarmlet.docker.template import TemplateError
-
     try:
         return template.render(value)
     except TemplateError as exc:
@@ -238,7 +232,6 @@ def parse_time(text: str) -> float:
     """RFC 3339 with up to nine digits of a second; 0 for Go's zero time."""
     if not text or text.startswith("0001-"):
         return 0.0
-    from datetime import UTC, datetime
 
     whole, dot, rest = text.partition(".")
     digits = rest.rstrip("Z") if dot else ""

@@ -6,6 +6,7 @@ import json
 
 from swarmlet.cli.app import App, Failure
 from swarmlet.cli.terminal import Meter
+lazy from swarmlet.cli.login import auth_header
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -61,8 +62,6 @@ def _follow(
     quiet: bool,
     out: Callable[[str], None],
 ) -> None:
-    from swarmlet.cli.login import auth_header  # most containers need no registry
-
     headers, rest = auth_header(name), b""
     layers: dict[str, tuple[int, int]] = {}
     with Meter(name, quiet=quiet) as meter:

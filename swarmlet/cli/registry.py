@@ -23,6 +23,9 @@ from swarmlet.cli.login import auth_header, explained
 from swarmlet.cli.output import show
 from swarmlet.docker.logins import config_folder
 from swarmlet.util.texts import shortened
+lazy from swarmlet.images.errors import BadReference
+lazy from swarmlet.images.manifest import index_type
+lazy from swarmlet.images.reference import parse_reference
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -66,8 +69,6 @@ def inspect(app: App, names: tuple[str, ...], insecure: bool, verbose: bool) -> 
     elif lists:
         _show(images[0].get("OCIManifest") or images[0]["SchemaV2Manifest"])
     else:
-        from swarmlet.images.manifest import index_type
-
         listed = [image["Descriptor"] for image in images]
         media_type = index_type(one["mediaType"] for one in listed)
         _show({"schemaVersion": 2, "mediaType": media_type, "manifests": listed})
@@ -182,9 +183,6 @@ def rm(names: tuple[str, ...]) -> None:
 
 def _plain(name: str) -> str:
     """The name in whole, as a file can be called."""
-    from swarmlet.images.errors import BadReference
-    from swarmlet.images.reference import parse_reference
-
     try:
         return str(parse_reference(name)).replace(":", "-").replace("/", "_")
     except BadReference as exc:

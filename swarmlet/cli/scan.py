@@ -12,6 +12,14 @@ from swarmlet.cli.common import format_option, quiet_option
 from swarmlet.cli.declare import Choice, argument, command, option, pass_app
 from swarmlet.cli.output import show
 from swarmlet.cli.terminal import Meter
+lazy from swarmlet.addons.scan import diff as differences
+lazy from swarmlet.addons.scan import osv, osvdatabase
+lazy from swarmlet.addons.scan.ecosystems import ecosystem_of
+lazy from swarmlet.addons.scan.filesystem import read_images
+lazy from swarmlet.addons.scan.packages import is_wanted, read_contents
+lazy from swarmlet.addons.scan.sbom import FORMS, Subject
+lazy from swarmlet.files.textfiles import decode
+lazy from swarmlet.images.errors import ImageError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -46,10 +54,6 @@ def _explained() -> Iterator[None]:
 
 def _read(app: App, names: Sequence[str], *, digests: bool = False) -> list[Image]:
     """Return the images *names*, in that order. Raises Failure."""
-    from swarmlet.addons.scan.filesystem import read_images
-    from swarmlet.addons.scan.packages import is_wanted
-    from swarmlet.images.errors import ImageError
-
     found = [app.client.get(f"/images/{name}/json") for name in names]
     pieces = app.client.stream("GET", "/images/get", query={"names": tuple(names)})
     size = sum(document["Size"] for document in found)
@@ -80,12 +84,7 @@ def sbom(app: App, name: str, form: str) -> None:
 
     swarmlet image sbom --format cyclonedx shop:1 > shop.json
     """
-    from swarmlet.images.errors import ImageError
-
     with _explained():
-        from swarmlet.addons.scan.packages import read_contents
-        from swarmlet.addons.scan.sbom import FORMS, Subject
-
         [image] = _read(app, [name])
         try:
             subject = Subject(name, image.id, read_contents(image.tree))
@@ -145,16 +144,9 @@ def scan(
 
     swarmlet image scan --db /srv/osv --fail-on high shop:1
     """
-    from swarmlet.files.textfiles import decode
-    from swarmlet.images.errors import ImageError
-
     ignored: frozenset[str] = frozenset()
     newest: dict[str, date] = {}
     with _explained():
-        from swarmlet.addons.scan import osv, osvdatabase
-        from swarmlet.addons.scan.ecosystems import ecosystem_of
-        from swarmlet.addons.scan.packages import read_contents
-
         if ignore_file is not None:
             try:
                 with open(ignore_file, "rb") as file:
@@ -228,10 +220,6 @@ def diff(app: App, old: str, new: str, packages: bool) -> None:
 
     swarmlet image diff --packages shop:1 shop:2
     """
-    from swarmlet.addons.scan import diff as differences
-    from swarmlet.addons.scan.packages import read_contents
-    from swarmlet.images.errors import ImageError
-
     before, after = _read(app, [old, new], digests=not packages)
     if packages:
         try:

@@ -29,6 +29,7 @@ from swarmlet.cli.declare import (
 )
 from swarmlet.cli.output import ago, by_name, facts, inspect_each, label_fields, parse_time, show
 from swarmlet.docker.parsing import parse_pair
+lazy from swarmlet.docker.printf import Encoded
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -115,8 +116,6 @@ def _commands(kind: str) -> tuple[Command, Command, Command, Command]:
     @argument("names", metavar=f"{kind.upper()}...", nargs=-1, required=True)
     @pass_app
     def inspect(app: App, names: tuple[str, ...], format_: str, pretty: bool) -> None:
-        from swarmlet.docker.printf import Encoded
-
         def find(name: str) -> Any:
             document = app.client.get(f"{path}/{name}")
             if data := document["Spec"].get("Data"):

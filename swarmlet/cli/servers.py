@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from swarmlet.cli.app import App, Failure, Misuse
 from swarmlet.cli.declare import command, option, pass_app
+lazy from swarmlet.addons.ingress import proxy
 
 DEFAULT = "unix:///run/swarmlet/cri.sock"
 
@@ -22,9 +23,6 @@ def cri(app: App, listen: str) -> None:
         text = f"the package {exc.name} is missing; install swarmlet[build]"
         raise Failure(text) from None
     run(app.host, listen)
-
-
-# `swarmlet ingress`: many services at one port.
 
 
 @command()
@@ -48,8 +46,6 @@ def serve(app: App, listen: str, listen_tls: str, tls_cert: str, tls_key: str) -
     swarmlet service create --name shop --label 'swarmlet.routes=shop.example.com 8080' shop:1
     swarmlet ingress serve
     """
-    from swarmlet.addons.ingress.proxy import run
-
     if tls_cert and not listen_tls:
         raise Misuse("--tls-cert needs --listen-tls, such as 0.0.0.0:443")
-    run(app.host, listen, listen_tls, tls_cert, tls_key)
+    proxy.run(app.host, listen, listen_tls, tls_cert, tls_key)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from contextlib import suppress
+lazy import secrets
+lazy import shlex
 
 from swarmlet.cli.app import App, Failure, Misuse, progress
 from swarmlet.cli.common import change, for_each, refused
@@ -28,6 +30,10 @@ from swarmlet.cli.service_options import (
 )
 from swarmlet.client.sync import Refused
 from swarmlet.util.numerals import is_number
+lazy from swarmlet.cli import watch
+lazy from swarmlet.cli.login import auth_header
+lazy from swarmlet.cli.wasm import image_of
+lazy from swarmlet.client.sync import ClientError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -113,18 +119,13 @@ def create(
 
 def _image_options(app: App, image: str | None) -> dict[str, Any]:
     """A module's file becomes an image, which no registry knows."""
-    if image and image.endswith(".wasm"):
-        from swarmlet.cli.wasm import image_of
-
-        if (made := image_of(app, image)) != image:
-            return {"image": made, "no_resolve_image": True}
+    if image and image.endswith(".wasm") and (made := image_of(app, image)) != image:
+        return {"image": made, "no_resolve_image": True}
     return {"image": image}
 
 
 def _words(flag: str, text: str) -> list[str]:
     """Split the value of *flag* into words, as a shell does."""
-    import shlex
-
     try:
         return shlex.split(text)
     except ValueError:
@@ -151,7 +152,6 @@ def _ids_of_networks(app: App, references: tuple[str, ...]) -> tuple[str, ...]:
 def _auth_header(spec: dict[str, Any], options: dict[str, Any]) -> dict[str, str]:
     if not options["with_registry_auth"]:
         return {}
-    from swarmlet.cli.login import auth_header
 
     return auth_header(find(spec, f"{CONTAINER}.Image"))
 
@@ -161,8 +161,6 @@ def _resolution(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def _create(app: App, spec: dict[str, Any], query: dict[str, Any], auth: dict[str, str]) -> str:
-    import secrets
-
     headers = {"Swarmlet-Request": secrets.token_hex(16), **auth}
     made = app.client.call("POST", "/services/create", spec, query=query, headers=headers)
     for warning in made.get("Warnings") or ():
@@ -410,9 +408,6 @@ def rm(app: App, services: tuple[str, ...], detach: bool, quiet: bool) -> None:
 
     swarmlet service rm web
     """
-    from swarmlet.cli import watch
-    from swarmlet.client.sync import ClientError
-
     removed: dict[str, str] = {}
     failed: list[str] = []
 
@@ -446,8 +441,6 @@ def _watch(
     wants_rollback: bool = False,
 ) -> None:
     """*names* of services by their ids; "" for one that the daemon has chosen."""
-    from swarmlet.cli import watch
-
     watcher = watch.Watcher(app.client, quiet=quiet)
     for id_, given in names.items():
         name = given or app.client.get(f"/services/{id_}")["Spec"]["Name"]

@@ -11,6 +11,8 @@ with an empty one, update with the one that the service has.
 from __future__ import annotations
 
 import os
+lazy import base64
+lazy import json
 
 from swarmlet.cli import flags as entries
 from swarmlet.cli.app import Misuse
@@ -473,8 +475,6 @@ def apply_security(spec: dict[str, Any], options: tuple[str, ...]) -> None:
 def _seccomp(value: str) -> dict[str, str]:
     if value in ("default", "unconfined"):
         return {"Mode": value}
-    import base64
-    import json
 
     try:
         with open(value, "rb") as file:

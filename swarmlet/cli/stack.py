@@ -18,6 +18,7 @@ from swarmlet.stack.compose.loader import PROJECT_NAME, Project, Sources, load
 from swarmlet.stack.compose.translate import Stack, write_stack
 from swarmlet.stack.document import Findings, Unreadable
 from swarmlet.stack.survey import survey
+lazy from swarmlet.stack.yamlfile import write_documents
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -113,8 +114,6 @@ def config(files: tuple[str, ...], profiles: tuple[str, ...], skip_interpolation
 
     swarmlet stack config -c compose.yaml -c production.yaml
     """
-    from swarmlet.stack.yamlfile import write_documents
-
     findings = Findings()
     project = _load(files, profiles, findings, fills=not skip_interpolation)
     if not skip_interpolation:  # else the values are not known yet

@@ -20,6 +20,7 @@ from swarmlet.cli.output import by_name, show
 from swarmlet.cli.service_logs import log_options, show_logs
 from swarmlet.cli.service_show import PS_COLUMNS, service_row, show_services, task_rows, tasks_of
 from swarmlet.client.sync import Refused
+lazy from swarmlet.cli import watch
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -171,8 +172,6 @@ def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
 
 def _wait_for_end(app: App, services: list[str]) -> list[str]:
     """Return why the wait was given up, if it was."""
-    from swarmlet.cli import watch
-
     try:
         with suppress(KeyboardInterrupt):  # all is removed, so ctrl-c ends only the wait
             for id_ in services:

@@ -24,6 +24,8 @@ from swarmlet.cli.terminal import Meter
 from swarmlet.client.sync import Refused
 from swarmlet.docker.parsing import parse_duration, parse_pair
 from swarmlet.docker.units import human_age
+lazy from swarmlet.cli.convergence import rotation_lines
+lazy from swarmlet.cli.watch import watch_rotation
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -426,8 +428,6 @@ def ca(
         tell_open(app)
         emit("Make a new backup when this is done: nodes will not trust one with the old root.")
     if not detach:
-        from swarmlet.cli.watch import watch_rotation
-
         watch_rotation(app.client, quiet=quiet)
 
 
@@ -436,8 +436,6 @@ def _show(app: App) -> None:
     swarm = app.client.get("/swarm")
     emit(swarm["TLSInfo"]["TrustRoot"].rstrip("\n"))
     if swarm["RootRotationInProgress"]:
-        from swarmlet.cli.convergence import rotation_lines
-
         for line in rotation_lines(swarm, app.client.get("/nodes")):
             print(line, file=sys.stderr)
 

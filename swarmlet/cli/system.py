@@ -7,6 +7,7 @@ from swarmlet.cli.app import App, emit
 from swarmlet.cli.common import document_format_option
 from swarmlet.cli.declare import command, pass_app
 from swarmlet.cli.output import facts, human_memory, show_documents
+lazy from swarmlet.cli.attach import Duplex
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -64,8 +65,6 @@ def dial_stdio(app: App) -> None:
 
     docker -H ssh://root@10.0.0.5 ps
     """
-    from swarmlet.cli.attach import Duplex
-
     # Without a terminal sshd sends no signal when its client has gone.
     Duplex(app.client.connect(), b"", framed=False, stdin=True, keys=None, ends_unheard=True).run()
 

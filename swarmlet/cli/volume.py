@@ -22,6 +22,7 @@ from swarmlet.cli.declare import (
 )
 from swarmlet.cli.output import by_name, inspect_each, label_fields, show
 from swarmlet.docker.parsing import parse_pairs
+lazy from swarmlet.cli.archives import write_archive
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -167,8 +168,6 @@ def backup(app: App, name: str, output: str, pause: bool, allow_stale: bool) -> 
 
     swarmlet volume backup data --output data.tar
     """
-    from swarmlet.cli.archives import write_archive
-
     path = f"/swarmlet/volumes/{name}/archive"
     query = {"pause": pause or None, "stale": allow_stale or None}
     write_archive(output, lambda: app.client.stream("GET", path, query=query))

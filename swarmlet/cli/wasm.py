@@ -10,6 +10,8 @@ import tempfile
 from pathlib import Path
 
 from swarmlet.cli.app import App, Failure
+lazy from swarmlet.cli import archives
+lazy from swarmlet.client.sync import Refused
 
 MODULE, SUFFIX = b"\0asm", ".wasm"
 PLATFORM = "wasi/wasm"
@@ -39,8 +41,6 @@ def image_of(app: App, text: str) -> str:
 
 
 def _has(app: App, image: str) -> bool:
-    from swarmlet.client.sync import Refused
-
     try:
         app.client.get(f"/images/{image}/json")
     except Refused as exc:
@@ -51,8 +51,6 @@ def _has(app: App, image: str) -> bool:
 
 
 def _import(app: App, file: Path, name: str, image: str) -> None:
-    from swarmlet.cli import archives
-
     query = {
         "fromSrc": "-",
         "repo": image,

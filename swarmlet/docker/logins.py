@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
+lazy import subprocess
 
 from swarmlet.files.durable import write_atomically
 from swarmlet.files.textfiles import decode
@@ -249,8 +250,6 @@ def credentials(user: str, password: str, server: str) -> dict[str, str]:
 
 def _ask(helper: str, verb: str, given: str) -> str | None:
     """Return what *helper* says, None if it knows no such login. Raises LoginError."""
-    import subprocess  # few users have such a program
-
     try:
         done = subprocess.run(  # noqa: TID251 (only the command line calls it)
             [helper, verb], input=given, capture_output=True, text=True, timeout=HELPER_SECONDS

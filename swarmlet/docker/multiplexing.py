@@ -10,6 +10,7 @@ from __future__ import annotations
 import struct
 import sys
 from itertools import compress
+lazy from urllib.parse import parse_qsl
 
 from swarmlet.util.numerals import SHORT_ID
 
@@ -206,8 +207,6 @@ def split_details(line: bytes, *, timestamps: bool) -> tuple[str, dict[str, str]
 
 
 def read_details(text: bytes) -> dict[str, str]:
-    from urllib.parse import parse_qsl  # `run` comes here for a constant
-
     return dict(parse_qsl(text.decode(errors="replace"), keep_blank_values=True, separator=","))
 
 

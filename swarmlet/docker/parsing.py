@@ -6,9 +6,14 @@ into a usage error with the name of the flag.
 
 from __future__ import annotations
 
+lazy import csv
+lazy import re
+lazy from decimal import Decimal
+
 from swarmlet.docker.units import NO, YES, parse_size
 from swarmlet.util.numerals import is_number
 from swarmlet.util.numerals import parse_duration as parse_duration
+lazy from swarmlet.docker.placement import spread_faults
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,8 +26,6 @@ PORT_MAX = 65_535
 
 def parse_cpus(text: str) -> int:
     """`0.5` or `1/2` to billionths of a cpu."""
-    from decimal import Decimal
-
     share, slash, parts = text.partition("/")
     try:
         nano = Decimal(share) * NANOSECONDS / Decimal(parts if slash else 1)
@@ -472,7 +475,6 @@ def parse_bandwidth(text: str) -> int:
     """`10mbit` as bits a second, in tc's words; -1 and 0: no limit."""
     if text in ("-1", "0"):
         return int(text)
-    import re
 
     found = re.fullmatch(BANDWIDTH, text.lower())
     if found is None:
@@ -497,7 +499,6 @@ def parse_spread(text: str) -> dict[str, Any]:
     strategy, separator, descriptor = text.partition("=")
     if strategy != "spread" or not separator or not descriptor:
         raise ValueError(f"{text!r} is not a preference; write spread=node.labels.zone")
-    from swarmlet.docker.placement import spread_faults  # `re` is slow to load
 
     for fault in spread_faults([descriptor]):
         raise ValueError(fault)
@@ -511,8 +512,6 @@ def _fields(text: str) -> list[tuple[str, str]]:
 
 
 def _row(text: str) -> list[str]:
-    import csv
-
     try:
         (row,) = csv.reader([text], strict=True)
     except csv.Error, ValueError:

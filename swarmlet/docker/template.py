@@ -34,6 +34,7 @@ from collections import ChainMap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, TypeAlias
+lazy from urllib.parse import quote_plus
 
 from swarmlet.docker.omitempty import BELOW, BESIDE, MAPS, SOMETIMES
 from swarmlet.docker.printf import CHARACTERS_MAX, as_text, printf
@@ -107,8 +108,6 @@ def _title(value: Any) -> str:
 
 
 def _urlquery(*values: Any) -> str:
-    from urllib.parse import quote_plus  # few templates need it
-
     return quote_plus(_print(*values), errors="surrogateescape")
 
 

@@ -7,6 +7,9 @@ value of the type it names, or with the reader's one kind of error.
 
 from __future__ import annotations
 
+lazy import base64
+lazy import difflib
+
 from swarmlet.fields.errors import SpecError
 
 TYPE_CHECKING = False
@@ -99,8 +102,6 @@ class Field:
 
         As in Go the text may be in lines, as `base64` writes it, or be a list of the bytes.
         """
-        import base64
-
         try:
             if isinstance(self.value, list) and all(type(byte) is int for byte in self.value):
                 return bytes(self.value)
@@ -300,7 +301,6 @@ class Fields:
         """Raise SpecError for the first field that was not taken; for our own documents alone."""
         if not self._left:
             return
-        import difflib  # only a misspelt field needs it
 
         for name, _ in self._left.values():
             near = difflib.get_close_matches(name, self._known, n=1)

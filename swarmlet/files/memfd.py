@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+lazy import ctypes
 
 
 def memory_file(name: str) -> int:
@@ -13,7 +14,6 @@ def memory_file(name: str) -> int:
     """
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name)
-    import ctypes
 
     made: int = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), 1)  # MFD_CLOEXEC
     if made < 0:

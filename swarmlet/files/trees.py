@@ -10,6 +10,8 @@ import errno
 import itertools
 import os
 import time
+lazy import contextlib
+lazy import heapq
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -237,7 +239,6 @@ def sorted_names(folder: int | str) -> Iterator[str]:
             runs.append("/".join(run) + "/")
     if not runs:
         return iter(run)
-    import heapq  # few folders are so large
 
     return heapq.merge(run, *map(_names_in, runs))
 
@@ -261,8 +262,6 @@ def usage_of(
 
     The count ends at *inodes_max*.
     """
-    import contextlib  # with what it loads, a tenth of a call of `swarmlet-oci`, which only removes
-
     total, inodes, linked = 0, 0, set()
     folders = [os.fspath(place)]
     while folders:

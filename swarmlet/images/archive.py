@@ -20,6 +20,7 @@ import posixpath
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import BinaryIO
+lazy import tarfile
 
 from swarmlet.images.blobs import BLOCK_BYTES, Blobs, BlobWriter
 from swarmlet.images.catalog import (
@@ -383,8 +384,6 @@ def _write_repositories(images: Sequence[Saved]) -> dict[str, dict[str, str]]:
 
 
 def _member(name: str, chunks: Iterable[bytes], size: int) -> Iterator[bytes]:
-    import tarfile  # only needed to save an image
-
     header = tarfile.TarInfo(name)
     header.size, header.mode = size, 0o644
     if name.endswith("/"):

@@ -13,6 +13,8 @@ import zlib
 from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any
+lazy import bz2
+lazy import lzma
 
 from swarmlet.images.errors import BadLayer
 
@@ -137,13 +139,9 @@ def decompress(read: Callable[[int], bytes]) -> Generator[bytes]:
     elif kind == "zstd":
         yield from _unzstd(head, read)
     elif kind == "xz":
-        import lzma  # these are rare
-
         new = partial(lzma.LZMADecompressor, lzma.FORMAT_XZ, XZ_BYTES_MAX)
         yield from _undo(kind, new, lzma.LZMAError, head, read)
     elif kind == "bzip2":
-        import bz2
-
         yield from _undo(kind, bz2.BZ2Decompressor, OSError, head, read)
     else:
         while head:

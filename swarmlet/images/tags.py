@@ -13,6 +13,8 @@ from swarmlet.images.errors import RegistryUnavailable
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Reference
+lazy from swarmlet.images import registry
+lazy from swarmlet.images.credentials import decode_credentials_untrusted
 
 #: Seconds that a registry has for its answer, beyond those of its mirrors.
 REGISTRY_PATIENCE = 10.0
@@ -48,9 +50,6 @@ class Tags:
         Raises:
             ImageNotFound, RegistryError: Why the registry does not say it.
         """
-        from swarmlet.images import registry
-        from swarmlet.images.credentials import decode_credentials_untrusted
-
         registry.check_registry(reference)
         credentials = decode_credentials_untrusted(registry_auth)
         connects = registry.ATTEMPTS_MAX if insists else 1

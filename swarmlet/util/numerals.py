@@ -1,5 +1,8 @@
 """Whole numbers, durations and ids in text that people and programs send."""
 
+lazy import re
+lazy from decimal import Decimal
+
 #: As many as the largest number of 64 bits has.
 DIGITS_MAX = 20
 #: The digits of an id that stand for it, as with Docker: in lists, and as a container's name.
@@ -30,9 +33,6 @@ def parse_duration(text: str) -> int:
     """`1h30m`, `1.5s`, `200ms` to nanoseconds. Raises ValueError."""
     if text == "0":
         return 0
-    # Few command lines have a duration: what reads it is not loaded for the others.
-    import re
-    from decimal import Decimal
 
     if not re.fullmatch(f"[+]?(?:{_PART})+", text):
         raise ValueError(f"{text[:40]!r} is not a duration; write for example 30s, 1m30s or 500ms")

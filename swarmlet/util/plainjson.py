@@ -7,6 +7,8 @@ such part, `json` itself is. A test compares the two.
 
 from __future__ import annotations
 
+lazy import json
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
@@ -50,7 +52,6 @@ def loads(text: bytes) -> Any:
                 return value
         except StopIteration, SystemError:
             pass  # SystemError: of a class in the package, which is not loaded
-    import json
 
     return json.loads(text)  # which also says what is wrong
 
@@ -58,7 +59,5 @@ def loads(text: bytes) -> Any:
 def dumps(value: Any, *, tight: bool = False) -> str:
     """*tight*: without spaces, as Docker's client prints it. Raises ValueError, TypeError."""
     if _scan is None:
-        import json
-
         return json.dumps(value, separators=(",", ":") if tight else None)
     return "".join((_encode_tight if tight else _encode)(value, 0))

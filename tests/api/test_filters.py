@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from swarmlet.api.containers.queries import _Ancestors
 from swarmlet.api.host.prunefilters import parse_until
 from swarmlet.api.http.filters import with_pattern
-from swarmlet.cli.container import moment
+from swarmlet.cli.common import moment
 from swarmlet.cluster.state import Draft
 from swarmlet.docker.regexps import matching
 from swarmlet.docker.times import parse_timestamp

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmlet.cli.container import moment
+from swarmlet.cli.common import moment
 from swarmlet.docker import parsing
 from swarmlet.docker.parsing import (
     complete_variable,

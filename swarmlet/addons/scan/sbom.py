@@ -13,6 +13,23 @@ from datetime import datetime
 from uuid import NAMESPACE_URL, uuid5
 
 from packageurl import PackageURL
+lazy from cyclonedx.contrib.license.factories import LicenseFactory
+lazy from cyclonedx.model.bom import Bom
+lazy from cyclonedx.model.component import Component, ComponentType
+lazy from cyclonedx.output import make_outputter
+lazy from cyclonedx.schema import OutputFormat, SchemaVersion
+lazy from license_expression import ExpressionError, get_spdx_licensing
+lazy from spdx_tools.spdx.model.actor import Actor, ActorType
+lazy from spdx_tools.spdx.model.document import CreationInfo, Document
+lazy from spdx_tools.spdx.model.package import (
+    ExternalPackageRef,
+    ExternalPackageRefCategory,
+    PackagePurpose,
+)
+lazy from spdx_tools.spdx.model.package import Package as SpdxPackage
+lazy from spdx_tools.spdx.model.relationship import Relationship, RelationshipType
+lazy from spdx_tools.spdx.model.spdx_no_assertion import SpdxNoAssertion
+lazy from spdx_tools.spdx.writer.json.json_writer import write_document_to_stream
 
 from swarmlet import VERSION
 from swarmlet.addons.scan.packages import Contents, Distribution, Package
@@ -41,12 +58,6 @@ def package_url(package: Package, distribution: Distribution) -> PackageURL:
 
 
 def cyclonedx(subject: Subject, moment: datetime) -> str:
-    from cyclonedx.contrib.license.factories import LicenseFactory
-    from cyclonedx.model.bom import Bom
-    from cyclonedx.model.component import Component, ComponentType
-    from cyclonedx.output import make_outputter
-    from cyclonedx.schema import OutputFormat, SchemaVersion
-
     licenses, distribution = LicenseFactory(), subject.contents.distribution
     image = Component(
         name=subject.name,
@@ -86,19 +97,6 @@ def cyclonedx(subject: Subject, moment: datetime) -> str:
 
 
 def spdx(subject: Subject, moment: datetime) -> str:
-    from license_expression import ExpressionError, get_spdx_licensing
-    from spdx_tools.spdx.model.actor import Actor, ActorType
-    from spdx_tools.spdx.model.document import CreationInfo, Document
-    from spdx_tools.spdx.model.package import (
-        ExternalPackageRef,
-        ExternalPackageRefCategory,
-        PackagePurpose,
-    )
-    from spdx_tools.spdx.model.package import Package as SpdxPackage
-    from spdx_tools.spdx.model.relationship import Relationship, RelationshipType
-    from spdx_tools.spdx.model.spdx_no_assertion import SpdxNoAssertion
-    from spdx_tools.spdx.writer.json.json_writer import write_document_to_stream
-
     licensing = get_spdx_licensing()
     info = CreationInfo(
         spdx_version="SPDX-2.3",

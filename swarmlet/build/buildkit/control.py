@@ -56,6 +56,9 @@ from swarmlet.images.reference import Digest, Reference
 from swarmlet.runtime.failures import explained
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Notifier
+lazy from swarmlet.build.buildkit import exports
+lazy from swarmlet.images.credentials import decode_credentials_untrusted
+lazy from swarmlet.images.push import push
 
 if TYPE_CHECKING:
     from swarmlet.build.builder import Builder
@@ -326,7 +329,6 @@ class Control:
         if exporter.kind in TO_STORE:
             pushed = [await self._push(solving, name) for name in exporter.names if exporter.pushes]
             return {"containerimage.digest": pushed[-1]} if pushed else {}
-        from swarmlet.build.buildkit import exports
 
         client, image = await self.sessions.find(solving.session), solving.images[solving.result]
         if exporter.is_layout:
@@ -349,9 +351,6 @@ class Control:
 
         Older versions of buildx then push it once more by itself, which finds everything there.
         """
-        from swarmlet.images.credentials import decode_credentials_untrusted
-        from swarmlet.images.push import push
-
         client, steps = await self.sessions.find(solving.session), Steps(f"{solving.ref} {name}")
         credentials = decode_credentials_untrusted(await client.find_login(name.registry))
         solving.tell(steps.take(Noted(f"pushing {name}")))
