@@ -23,20 +23,18 @@ from swarmlet.model import (
     Cluster,
     ClusterId,
     ClusterSpec,
-    Config,
-    ContainerEndpoint,
-    ImageTag,
     Network,
     NetworkId,
     NetworkSpec,
     Node,
     NodeId,
     NodeSpec,
+    Object,
     Role,
-    Secret,
     Service,
     ServiceId,
     ServiceSpec,
+    Table,
 )
 from swarmlet.streams.addresses import format_address
 from swarmlet.util.records import dataclass
@@ -50,6 +48,7 @@ if TYPE_CHECKING:
     from swarmlet.images.reference import Digest
     from swarmlet.images.store import ImageStore
     from swarmlet.manager.imagepins import Pinned
+    from swarmlet.manager.kinds import Delete
     from swarmlet.manager.view import View
     from swarmlet.runtime.supervisor import Supervisor
 
@@ -368,6 +367,10 @@ class Control(Protocol):
         """Give the nodes some seconds to report to a new leader, or *until* that is enough."""
         ...
 
+    async def watch(self, tables: Sequence[Table], since: str, seconds: float) -> str:
+        """Return the cursor of *tables* once it differs from *since*, or after *seconds*."""
+        ...
+
     def see_own_host(self, host: HostView) -> None:
         """Learn what the leader's host itself uses, before ports and addresses are allocated."""
         ...
@@ -424,32 +427,13 @@ class Control(Protocol):
         """Remove all or none of them; find_made() returns their names, with spaces between."""
         ...
 
-    async def create_payload[P: (Secret, Config)](
-        self,
-        cls: type[P],
-        name: str,
-        data: bytes,
-        labels: Mapping[str, str],
-        templating: str = "",
-    ) -> P: ...
-
-    async def relabel_payload[P: (Secret, Config)](
-        self, cls: type[P], id_: str, labels: Mapping[str, str], *, version: int
-    ) -> P: ...
-
-    async def remove_payload[P: (Secret, Config)](
-        self, cls: type[P], id_: str, *, if_unused: bool = False
-    ) -> None: ...
-
-    async def put_image_tag(self, tag: ImageTag) -> None: ...
-
-    async def remove_image_tags(self, ids: Collection[str], role: Role) -> None: ...
-
-    async def put_container_endpoint(self, asked: ContainerEndpoint) -> None:
-        """find_made() returns its address and its MAC, with a space between."""
+    async def put(self, asked: Object) -> None:
+        """Create or update an object of a simple kind; find_made() returns its kind's receipt."""
         ...
 
-    async def remove_container_endpoints(self, ids: Collection[str], node: NodeId) -> None: ...
+    async def delete(self, asked: Delete) -> None:
+        """Delete objects of a simple kind (manager/kinds.py)."""
+        ...
 
     async def update_node(self, node: NodeId, spec: NodeSpec, *, version: int) -> Node: ...
 

@@ -62,6 +62,7 @@ class Look:
     lines: tuple[Line, ...]
     done: bool = False
     error: str = ""
+    due_in: float = math.inf  # seconds until the next look says more though nothing has changed
 
 
 class Convergence:
@@ -270,7 +271,7 @@ class Convergence:
             text = (
                 f"Waiting {seconds} second{'s' * (seconds != 1)} to verify that tasks are stable..."
             )
-            return Look((*lines, Line("verify", text, is_news=news)))
+            return Look((*lines, Line("verify", text, is_news=news)), due_in=left - seconds + 1)
         if state in UNDER_WAY and may_end:
             # The leader still watches the last tasks. Or, of a global service, there are nodes
             # whose turn has not come: they have no new task to count.

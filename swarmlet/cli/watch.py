@@ -32,11 +32,15 @@ if TYPE_CHECKING:
     from rich.live import Live
 
 
+#: The shortest pause between two looks, and all that there is with a leader that has no watch.
 POLL_SECONDS = 0.2
 #: Where an answer takes long, the pause is so many times that, up to POLL_SECONDS_MAX: the daemon
 #: that lists a thousand tasks is the one that has to start them.
 POLL_FACTOR = 5
 POLL_SECONDS_MAX = 2.0
+#: The longest time between two looks while nothing changes: timeouts and countdowns go on.
+IDLE_SECONDS = 1.0
+WATCHED_KINDS = "cluster", "node", "service", "task"
 #: A leader may fall in the middle of it; the next one is there long before this.
 PATIENCE_SECONDS = 30.0
 #: For the tasks of a removed service to stop: their grace, and the rest.
@@ -161,7 +165,7 @@ class Watcher:
                         raise Failure(look.error)
                     if look.done:
                         return
-                    self._patience.pause()
+                    self._patience.pause(min(IDLE_SECONDS, look.due_in))
                     look = self._look(name)
         finally:
             del self._ids[name]
@@ -294,11 +298,21 @@ class _Patience:
         self._client = client
         self._since: float | None = None
         self._asked_at = time.monotonic()
+        self._cursor: str | None = ""  # None: the leader has no watch
 
-    def pause(self) -> None:
-        """Wait until it is time to ask again."""
+    def pause(self, within: float = IDLE_SECONDS) -> None:
+        """Wait until something has changed, or until *within* seconds after the last question."""
         took = time.monotonic() - self._asked_at
         time.sleep(min(max(POLL_SECONDS, POLL_FACTOR * took), POLL_SECONDS_MAX))  # noqa: TID251
+        wait = round(self._asked_at + within - time.monotonic(), 3)
+        if wait <= 0 or self._cursor is None:
+            return
+        try:
+            query = {"kind": WATCHED_KINDS, "since": self._cursor, "wait": wait}
+            self._cursor = self._client.get("/swarmlet/watch", **query)["Cursor"]
+        except ClientError as exc:  # the next question says what is wrong
+            if isinstance(exc, Refused) and exc.status == 404:
+                self._cursor = None
 
     def ask[T](self, call: Callable[[], T]) -> T | None:
         """Return what *call* returns, None if it has to be tried again. Raises ClientError."""

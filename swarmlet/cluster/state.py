@@ -20,16 +20,13 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast, get_args
 
 import msgpack
 
 from swarmlet.model import (
     Binding,
     Cluster,
-    Config,
-    ContainerEndpoint,
-    ImageTag,
     JoinToken,
     Network,
     NetworkId,
@@ -39,7 +36,6 @@ from swarmlet.model import (
     PortConfig,
     Request,
     Revision,
-    Secret,
     Service,
     ServiceId,
     Table,
@@ -55,34 +51,12 @@ from swarmlet.util.records import dataclass
 #: Objects of one table by id.
 Rows: TypeAlias = Mapping[str, Any]
 
-CLASSES: dict[Table, type[Any]] = {
-    cls.table: cls
-    for cls in (
-        Cluster,
-        Node,
-        Service,
-        Revision,
-        Task,
-        Network,
-        JoinToken,
-        Request,
-        Secret,
-        Config,
-        ImageTag,
-        ContainerEndpoint,
-        Binding,
-    )
-}
+CLASSES: dict[Table, type[Any]] = {cls.table: cls for cls in get_args(Object)}
 
 SNAPSHOT_FORMAT = 1
 #: The version of the records. The first change of a record after a release raises it, so each
 #: release has one (tests/cluster/test_records.py insists).
 SCHEMA: Final = 25
-#: Tables that the previous release lacks, with the SCHEMA that brought them. An older manager can
-#: apply no change of them, so they are used once all managers know them (manager/levels.py).
-SINCE: Final[Mapping[Table, int]] = {
-    Table.BINDING: 25,
-}
 #: Bytes of a change that a user asks for, and of one that the managers need themselves: a record
 #: that a user has filled to the limit must still take its next state, or its removal.
 CHANGE_BYTES_MAX: Final = 512 * 1024

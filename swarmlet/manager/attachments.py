@@ -1,26 +1,29 @@
 """Attaches standalone containers to swarm networks: each gets an endpoint, as a task does.
 
-Pure but for the chance that the allocator has. Each function fills a draft, or raises and changes
-nothing. A worker asks for its own containers, so what it says is checked here.
+Pure but for the chance that the allocator has. A worker asks for its own containers, so what it
+says is checked here.
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 
-from swarmlet.cluster.state import ClusterState, Draft
+from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.encryption import WHAT_TO_DO, can_join
 from swarmlet.manager.errors import Denied
 from swarmlet.manager.lookup import find_row, is_away
-from swarmlet.model import ContainerEndpoint, Network, NetworkId, Node, NodeId, Table
+from swarmlet.model import ContainerEndpoint, Network, NetworkId, Node, Table
 from swarmlet.util.numerals import SHORT_ID
 
 
-def put(
-    state: ClusterState, draft: Draft, asked: ContainerEndpoint, allocator: Allocator
+def admit(
+    state: ClusterState,
+    asked: ContainerEndpoint,
+    known: ContainerEndpoint | None,
+    allocator: Allocator,
 ) -> ContainerEndpoint:
     """Give the container its endpoint; one that it has it keeps, with the names of *asked*.
 
@@ -37,24 +40,18 @@ def put(
     node: Node = find_row(state, Table.NODE, asked.node)  # it may have been removed a moment ago
     if not can_join(node, network):
         raise Denied(f"network {network.spec.name} is encrypted, and this node: {WHAT_TO_DO}")
-    known: ContainerEndpoint | None = state.find(Table.CONTAINER_ENDPOINT, asked.id)
     if known is not None and known.node != asked.node and not is_away(state, known.node):
         raise Denied(
             f"container {asked.container[:SHORT_ID]} is one of another node. If this host's disk "
             "is a copy of that node's, remove the container here and create it again"
         )
     if known is not None and asked.endpoint.address in ("", known.endpoint.address):
-        given = dataclasses.replace(
-            known, node=asked.node, names=asked.names, updated_at=asked.updated_at
-        )
-    else:
-        if asked.endpoint.mac and asked.endpoint.mac in _macs_beside(state, asked):
-            reason = f"{asked.endpoint.mac} is taken on network {network.spec.name}"
-            raise SpecError("MacAddress", reason)
-        endpoint = allocator.endpoint_as_asked(network, asked.endpoint, asked.address_ipv6)
-        given = dataclasses.replace(asked, endpoint=endpoint)
-    draft.put(given)
-    return given
+        return dataclasses.replace(known, node=asked.node, names=asked.names)
+    if asked.endpoint.mac and asked.endpoint.mac in _macs_beside(state, asked):
+        reason = f"{asked.endpoint.mac} is taken on network {network.spec.name}"
+        raise SpecError("MacAddress", reason)
+    endpoint = allocator.endpoint_as_asked(network, asked.endpoint, asked.address_ipv6)
+    return dataclasses.replace(asked, endpoint=endpoint)
 
 
 def _macs_beside(state: ClusterState, asked: ContainerEndpoint) -> Iterator[str]:
@@ -65,15 +62,6 @@ def _macs_beside(state: ClusterState, asked: ContainerEndpoint) -> Iterator[str]
             yield row.endpoint.mac
     for task in state.tasks.values():
         yield from (one.mac for one in task.endpoints if one.network == network)
-
-
-def remove(state: ClusterState, draft: Draft, ids: Collection[str], node: NodeId) -> str:
-    """Remove those of *ids* that are there and *node*'s own, and return them."""
-    found = [state.find(Table.CONTAINER_ENDPOINT, id_) for id_ in ids]
-    own = [row for row in found if row is not None and row.node == node]
-    for row in own:
-        draft.delete(row)
-    return " ".join(row.id for row in own)
 
 
 def on_network(state: ClusterState, network: NetworkId) -> list[ContainerEndpoint]:

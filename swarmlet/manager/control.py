@@ -9,9 +9,9 @@ from __future__ import annotations
 import copy
 import dataclasses
 import logging
-import secrets
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
+from secrets import token_bytes
 from typing import Any
 
 import trio
@@ -36,15 +36,14 @@ from swarmlet.identity import Role as CertificateRole
 from swarmlet.identity.certificates import digest_of
 from swarmlet.identity.rotation import RotationRefused
 from swarmlet.manager import (
-    attachments,
     autolock,
     bindings,
-    imagetags,
+    kinds,
     levels,
     networks,
     rootrotation,
+    secrets,
 )
-from swarmlet.manager import secrets as payloads
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.changes import check_same_kind, delete_service, new_id, put_size, put_spec
 from swarmlet.manager.constraints import address_faults
@@ -75,9 +74,6 @@ from swarmlet.model import (
     Binding,
     Cluster,
     ClusterSpec,
-    Config,
-    ContainerEndpoint,
-    ImageTag,
     JoinToken,
     Network,
     NetworkId,
@@ -86,8 +82,8 @@ from swarmlet.model import (
     NodeId,
     NodeSpec,
     NodeState,
+    Object,
     Role,
-    Secret,
     Service,
     ServiceId,
     ServiceSpec,
@@ -97,6 +93,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.validation import check_cluster, check_node, check_service
 from swarmlet.util.codec import pack
+from swarmlet.util.waiting import wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -148,6 +145,20 @@ class Control:
     async def hear_nodes(self, until: Callable[[], object]) -> None:
         await self._leadership.hear_nodes(until)
 
+    async def watch(self, tables: Sequence[Table], since: str, seconds: float) -> str:
+        """Return the cursor of *tables* once it differs from *since*, or after *seconds*."""
+        leadership = self._leadership
+        store, observations = leadership.store, leadership.observations
+        deadline = trio.current_time() + seconds
+        while True:
+            index, reports = leadership.news()
+            cursor = kinds.cursor(store.state, tables, f"{leadership.term}.{reports}")
+            if cursor != since or trio.current_time() >= deadline:
+                return cursor
+            waits = partial(store.wait_beyond, index), partial(observations.wait_beyond, reports)
+            with trio.move_on_at(deadline):
+                await wait_any(waits)
+
     # Services.
 
     async def create_service(
@@ -170,7 +181,7 @@ class Control:
             levels.check_service(state, spec)
             refuse_taken_name(state, Table.SERVICE, spec.name)
             wanted = networks.with_ids(state, spec)
-            payloads.check_references(state, wanted)
+            secrets.check_references(state, wanted)
             allocator = self._allocator(state)
             networks.see_to_ingress(state, draft, wanted, allocator, self._leadership)
             now = self._leadership.now()
@@ -237,7 +248,7 @@ class Control:
                 wanted = networks.with_ids(state, spec)
                 phase, message = UpdatePhase.UPDATING, "update in progress"
             levels.check_service(state, wanted)
-            payloads.check_references(state, wanted, current)
+            secrets.check_references(state, wanted, current)
             allocator = self._allocator(state)
             networks.see_to_ingress(state, draft, wanted, allocator, self._leadership)
             update = UpdateStatus(phase=phase, started_at=now, message=message)
@@ -335,60 +346,30 @@ class Control:
             while holds(state := store.state):
                 await store.wait_beyond(state.index)
 
-    # Secrets and configs.
+    # Simple kinds of objects (kinds.py).
 
-    async def create_payload[P: (Secret, Config)](
-        self,
-        cls: type[P],
-        name: str,
-        data: bytes,
-        labels: Mapping[str, str],
-        templating: str = "",
-    ) -> P:
-        id_, now = new_id(self._leadership.rng), self._leadership.now()
-        create = partial(payloads.create, cls=cls, id_=id_, now=now, templating=templating)
-        write = partial(create, name=name, data=data, labels=labels)
-        made = await self._write(write, bytes_max=STEP_BYTES_MAX)
-        logger.info("%s created id=%s name=%s", cls.table.value, id_, name)
-        return made
+    async def put(self, asked: Object) -> None:
+        """Create or update an object; the request is remembered with its kind's receipt."""
+        leadership = self._leadership
 
-    async def relabel_payload[P: (Secret, Config)](
-        self, cls: type[P], id_: str, labels: Mapping[str, str], *, version: int
-    ) -> P:
-        now = self._leadership.now()
-        write = partial(payloads.relabel, cls=cls, id_=id_, labels=labels, version=version, now=now)
-        return await self._write(self._writer.if_changed(write), bytes_max=STEP_BYTES_MAX)
-
-    async def remove_payload[P: (Secret, Config)](
-        self, cls: type[P], id_: str, *, if_unused: bool = False
-    ) -> None:
-        write = partial(payloads.remove, cls=cls, id_=id_, if_unused=if_unused)
-        removed = await self._remove(write)
-        logger.info("%s removed id=%s name=%s", cls.table.value, id_, removed.name)
-
-    # Tags of the swarm's registry.
-
-    async def put_image_tag(self, tag: ImageTag) -> None:
-        await self._write(partial(imagetags.put, tag=tag))
-        logger.info("image pushed tag=%s digest=%s", tag.id, tag.digest)
-
-    async def remove_image_tags(self, ids: Collection[str], role: Role) -> None:
-        removed = await self._remove(partial(imagetags.remove, ids=ids, role=role))
-        logger.info("image tags removed tags=%s", removed)
-
-    # Containers run by hand on networks of the swarm.
-
-    async def put_container_endpoint(self, asked: ContainerEndpoint) -> None:
         def write(state: ClusterState, draft: Draft) -> str:
-            given = attachments.put(state, draft, asked, self._allocator(state)).endpoint
-            return f"{given.address} {given.mac}"
+            context = kinds.Put(
+                state=state,
+                now=leadership.now(),
+                new_id=partial(new_id, leadership.rng),
+                allocator=partial(self._allocator, state),
+            )
+            stored = kinds.put(context, draft, asked)
+            if draft.is_empty and leadership.is_settled:
+                raise Unchanged(stored)
+            logger.info("storing %s id=%s", asked.table.value, stored.id)
+            return kinds.KINDS[asked.table].receipt(stored)
 
-        made = await self._write(write)
-        logger.info("container on network id=%s endpoint=%s", asked.id, made)
+        await self._writer.write(write, bytes_max=STEP_BYTES_MAX)
 
-    async def remove_container_endpoints(self, ids: Collection[str], node: NodeId) -> None:
-        removed = await self._remove(partial(attachments.remove, ids=ids, node=node))
-        logger.info("containers off networks ids=%s", removed)
+    async def delete(self, asked: kinds.Delete) -> None:
+        removed = await self._remove(partial(kinds.delete, asked=asked))
+        logger.info("%s removed ids=%s", asked.table.value, removed)
 
     # Nodes.
 
@@ -491,7 +472,7 @@ class Control:
                 changed = _with_new_root(changed, compromised=compromised)
                 if compromised:
                     changed = revoked(changed, changed.updated_at, new_gossip_key)
-                    changed = dataclasses.replace(changed, token_key=secrets.token_bytes(32))
+                    changed = dataclasses.replace(changed, token_key=token_bytes(32))
                     for token in state.join_tokens.values():
                         draft.delete(token)
             draft.put(changed)
@@ -528,7 +509,7 @@ class Control:
         if not 1 <= uses <= 10_000:
             raise SpecError("uses", f"{uses} is not 1 to 10000")
         digest = digest_of(cluster_of(self._leadership.store.state).ca_certificate)
-        token = new_issued_token(digest, secrets.token_bytes)
+        token = new_issued_token(digest, token_bytes)
 
         def write(state: ClusterState, draft: Draft) -> str:
             now = self._leadership.now()

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from swarmlet.cluster.state import SCHEMA, SINCE, ClusterState, Draft
+from swarmlet.cluster.state import SCHEMA, ClusterState, Draft
 from swarmlet.manager.clustersteps import Step
 from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.view import View
@@ -24,6 +24,7 @@ from swarmlet.model import (
     ServiceSpec,
     TaskTemplate,
 )
+from swarmlet.model.objects import SINCE
 from swarmlet.model.secretenv import is_file, placeholders
 
 #: The level of the previous release, the oldest whose nodes work beside ours.

@@ -1,18 +1,14 @@
-"""Creates, updates and removes secrets and configs.
-
-Pure. Each function fills a draft, or raises and changes nothing.
-"""
+"""The rules for secrets and configs, the files that the cluster keeps for its services. Pure."""
 
 from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
-from swarmlet.cluster.state import ClusterState, Draft
+from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager.errors import Conflicting, NotFound
-from swarmlet.manager.lookup import check_version, find_row
+from swarmlet.manager.errors import Conflicting
 from swarmlet.manager.updater import SETTLED, is_current
 from swarmlet.manager.view import is_wanted
 from swarmlet.model import Config, FileReference, Secret, Service, ServiceSpec, Task, TaskTemplate
@@ -33,77 +29,37 @@ TEMPLATINGS = ("golang",)
 HIDDEN_LABELS_BYTES_MAX = 8 * 1024
 
 
-def listed[P: (Secret, Config)](state: ClusterState, cls: type[P]) -> dict[str, P]:
-    """Those that users see, by id."""
-    return {id_: row for id_, row in state.rows(cls.table).items() if not row.removed}
+def admit[P: (Secret, Config)](asked: P, current: P | None) -> P:
+    """Check a new one. Of a stored one only the labels change, for running tasks have its content.
+
+    Raises SpecError.
+    """
+    if current is None:
+        check_new(asked)
+        return asked
+    check_labels(asked.labels, "Labels")
+    return dataclasses.replace(current, labels=asked.labels)
 
 
-def create[P: (Secret, Config)](
-    state: ClusterState,
-    draft: Draft,
-    cls: type[P],
-    *,
-    id_: str,
-    name: str,
-    data: bytes,
-    labels: Mapping[str, str],
-    now: float,
-    templating: str = "",
-) -> P:
-    """Raises SpecError, Conflicting."""
-    kind = cls.table.value
-    check_name(name, "Name", kind, NAME_CHARACTERS_MAX, NAME)
-    check_labels(labels, "Labels")
-    most = CONFIG_BYTES_MAX if cls is Config else DATA_BYTES_MAX
-    if not 0 < len(data) <= most:
-        raise SpecError("Data", f"{len(data)} bytes; a {kind} has 1 to {most}")
-    if any(row.name == name for row in listed(state, cls).values()):
-        raise Conflicting(f"{kind} {name} already exists; choose another name")
-    if templating not in ("", *TEMPLATINGS):
-        raise SpecError("Templating.Name", f"{templating[:40]!r} is not {TEMPLATINGS[0]}")
-    made = cls(
-        id=id_,
-        name=name,
-        data=data,
-        labels=labels,
-        created_at=now,
-        updated_at=now,
-        templating=templating,
-    )
-    draft.put(made)
-    return made
+def check_new(asked: Secret | Config) -> None:
+    """Raises SpecError."""
+    kind = asked.table.value
+    check_name(asked.name, "Name", kind, NAME_CHARACTERS_MAX, NAME)
+    check_labels(asked.labels, "Labels")
+    most = CONFIG_BYTES_MAX if isinstance(asked, Config) else DATA_BYTES_MAX
+    if not 0 < len(asked.data) <= most:
+        raise SpecError("Data", f"{len(asked.data)} bytes; a {kind} has 1 to {most}")
+    if asked.templating not in ("", *TEMPLATINGS):
+        raise SpecError("Templating.Name", f"{asked.templating[:40]!r} is not {TEMPLATINGS[0]}")
 
 
-def relabel[P: (Secret, Config)](
-    state: ClusterState,
-    draft: Draft,
-    cls: type[P],
-    *,
-    id_: str,
-    labels: Mapping[str, str],
-    version: int,
-    now: float,
-) -> P:
-    """Change the labels, not the content: running tasks have it. Raises OutOfSequence, ..."""
-    current = _find(state, cls, id_)
-    check_labels(labels, "Labels")
-    check_version(current, version)
-    if labels == current.labels:  # a stack that is deployed again asks for what there is
-        return current
-    changed = dataclasses.replace(current, labels=labels, updated_at=now)
-    draft.put(changed)
-    return changed
-
-
-def remove[P: (Secret, Config)](
-    state: ClusterState, draft: Draft, cls: type[P], *, id_: str, if_unused: bool = False
-) -> P:
-    """Raises Conflicting while a service names it.
+def release[P: (Secret, Config)](state: ClusterState, current: P, *, if_unused: bool) -> P | None:
+    """Return what stays when *current* is deleted. Raises Conflicting while a service names it.
 
     It is hidden, and its name is free, while an update may still be rolled back to it or a task
     goes on with it; see unneeded(). With *if_unused* that is refused, too.
     """
-    current = _find(state, cls, id_)
+    cls, id_ = type(current), current.id
     kind = cls.table.value
     may_hide = not if_unused
     users = sorted(
@@ -119,8 +75,7 @@ def remove[P: (Secret, Config)](
         )
     if may_hide and id_ in _needed(state, cls):
         labels = current.labels if len(pack(current.labels)) <= HIDDEN_LABELS_BYTES_MAX else {}
-        draft.put(dataclasses.replace(current, removed=True, labels=labels))
-        return current
+        return dataclasses.replace(current, removed=True, labels=labels)
     for service, task in _older_tasks(state):
         if id_ in _ids_in(state.template_of(task), cls):
             node = state.nodes.get(task.node)
@@ -130,8 +85,7 @@ def remove[P: (Secret, Config)](
                 f"earlier version{where} still has it; wait until that is replaced (see `service "
                 f"ps {service.spec.name}`) {_as_docker([service.spec.name])}"
             )
-    draft.delete(current)
-    return current
+    return None
 
 
 def _as_docker(users: list[str]) -> str:
@@ -178,13 +132,6 @@ def check_references(state: ClusterState, spec: ServiceSpec, old: Service | None
                     f"create it again, and give it with `service update --{kind}-add {name}`"
                 )
             raise SpecError(f"task_template.container_spec.{kind}s[{position}]", reason)
-
-
-def _find[P: (Secret, Config)](state: ClusterState, cls: type[P], id_: str) -> P:
-    row: P = find_row(state, cls.table, id_)
-    if row.removed:
-        raise NotFound(cls.table.value, id_)
-    return row
 
 
 def _needed(state: ClusterState, cls: type[Secret | Config]) -> set[str]:

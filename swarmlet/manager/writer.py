@@ -68,19 +68,6 @@ class Writer:
                 raise Unclear("the change may have been made or not; look before you repeat it")
         return None
 
-    def if_changed[T](
-        self, write: Callable[[ClusterState, Draft], T]
-    ) -> Callable[[ClusterState, Draft], T]:
-        """Return *write* so that nothing goes into the log when it leaves its row as it is."""
-
-        def sparing(state: ClusterState, draft: Draft) -> T:
-            row = write(state, draft)
-            if draft.is_empty and self._leadership.is_settled:
-                raise Unchanged(row)
-            return row
-
-        return sparing
-
     async def write[T](
         self, write: Callable[[ClusterState, Draft], T], *, bytes_max: int = CHANGE_BYTES_MAX
     ) -> tuple[T, int]:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping
 from dataclasses import field
-from typing import ClassVar, NewType, TypeAlias
+from typing import ClassVar, Final, NewType, TypeAlias
 
 from swarmlet.model.specs import (
     ClusterSpec,
@@ -52,6 +52,11 @@ class Table(enum.StrEnum):
     IMAGE_TAG = "image_tag"
     CONTAINER_ENDPOINT = "container_endpoint"
     BINDING = "binding"
+
+
+#: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
+#: cannot apply their changes, so they are used once all managers know them (manager/levels.py).
+SINCE: Final[Mapping[Table, int]] = {Table.BINDING: 25}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

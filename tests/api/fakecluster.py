@@ -5,14 +5,14 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import random
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from swarmlet.cluster.session import HostView
 from swarmlet.cluster.state import Applied, ClusterState, Draft, apply
 from swarmlet.identity import CertificateAuthority
-from swarmlet.manager import attachments as containerendpoints
-from swarmlet.manager import autolock, imagetags, secrets
+from swarmlet.manager import autolock, kinds, secrets
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.bindings import abandon
 from swarmlet.manager.control import settle_gossip
@@ -24,13 +24,10 @@ from swarmlet.model import (
     Cluster,
     ClusterId,
     ClusterSpec,
-    Config,
     Connection,
-    ContainerEndpoint,
     Desired,
     Endpoint,
     Global,
-    ImageTag,
     JoinToken,
     Network,
     NetworkId,
@@ -40,13 +37,13 @@ from swarmlet.model import (
     NodeId,
     NodeSpec,
     NodeState,
+    Object,
     Observation,
     Outcome,
     Replicated,
     Request,
     Revision,
     Role,
-    Secret,
     Service,
     ServiceId,
     ServiceSpec,
@@ -179,6 +176,10 @@ class FakeCluster:
     async def hear_nodes(self, until: Callable[[], object]) -> None:
         """It has heard them all."""
 
+    async def watch(self, tables: Sequence[Table], since: str, seconds: float) -> str:
+        """Tests change its observations in place, so it always says that something has changed."""
+        return str(int(since or 0) + 1)
+
     def see_own_host(self, host: HostView) -> None:
         """It is the machine of the tests, which is none of the cluster's."""
 
@@ -303,66 +304,15 @@ class FakeCluster:
             draft.delete(row)
         self.commit(draft, " ".join(row.spec.name for row in rows))
 
-    async def create_payload[P: (Secret, Config)](
-        self,
-        cls: type[P],
-        name: str,
-        data: bytes,
-        labels: Mapping[str, str],
-        templating: str = "",
-    ) -> P:
-        draft, id_ = Draft(self.state), self.new_id()
-        made = secrets.create(
-            self.state,
-            draft,
-            cls,
-            id_=id_,
-            name=name,
-            data=data,
-            labels=labels,
-            now=NOW,
-            templating=templating,
-        )
-        self.commit(draft, id_)
-        return made
+    async def put(self, asked: Object) -> None:
+        allocator = partial(Allocator, self.state, random.Random(1))
+        context = kinds.Put(state=self.state, now=NOW, new_id=self.new_id, allocator=allocator)
+        stored = kinds.put(context, draft := Draft(self.state), asked)
+        self.commit(draft, kinds.KINDS[asked.table].receipt(stored))
 
-    async def relabel_payload[P: (Secret, Config)](
-        self, cls: type[P], id_: str, labels: Mapping[str, str], *, version: int
-    ) -> P:
+    async def delete(self, asked: kinds.Delete) -> None:
         draft = Draft(self.state)
-        made = secrets.relabel(
-            self.state, draft, cls, id_=id_, labels=labels, version=version, now=NOW
-        )
-        self.commit(draft)
-        return made
-
-    async def remove_payload[P: (Secret, Config)](
-        self, cls: type[P], id_: str, *, if_unused: bool = False
-    ) -> None:
-        draft = Draft(self.state)
-        secrets.remove(self.state, draft, cls, id_=id_, if_unused=if_unused)
-        self.commit(draft)
-
-    async def put_image_tag(self, tag: ImageTag) -> None:
-        draft = Draft(self.state)
-        imagetags.put(self.state, draft, tag)
-        self.commit(draft)
-
-    async def remove_image_tags(self, ids: Collection[str], role: Role) -> None:
-        draft = Draft(self.state)
-        imagetags.remove(self.state, draft, ids, role)
-        self.commit(draft)
-
-    async def put_container_endpoint(self, asked: ContainerEndpoint) -> None:
-        draft = Draft(self.state)
-        allocator = Allocator(self.state, random.Random(1))
-        containerendpoints.put(self.state, draft, asked, allocator)
-        self.commit(draft)
-
-    async def remove_container_endpoints(self, ids: Collection[str], node: NodeId) -> None:
-        draft = Draft(self.state)
-        containerendpoints.remove(self.state, draft, ids, node)
-        self.commit(draft)
+        self.commit(draft, kinds.delete(self.state, draft, asked))
 
     async def update_node(self, node: NodeId, spec: NodeSpec, *, version: int) -> Node:
         check_node(spec)

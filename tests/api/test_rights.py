@@ -120,6 +120,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /swarmlet/registry",
         "GET /swarmlet/registry/{name...}",
         "GET /swarmlet/volumes",
+        "GET /swarmlet/watch",
         "GET /tasks",
         "GET /tasks/{id}",
     ]

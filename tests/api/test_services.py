@@ -491,7 +491,7 @@ async def test_other_work_has_its_turn_while_a_list_is_written(
         await api.call("POST", f"/{kind}s/create", body)
     whole = (await api.call("GET", f"/{kind}s")).json
     monkeypatch.setattr("swarmlet.http.exchange.LIST_BYTES_AT_ONCE", 1)
-    for module in ("services", "payloads"):
+    for module in ("services", "resources"):
         monkeypatch.setattr(f"swarmlet.api.cluster.{module}.error_of", note)
     assert (await api.call("GET", f"/{kind}s")).json == whole
     assert len(set(turns)) > 1

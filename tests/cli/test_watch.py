@@ -12,7 +12,7 @@ import pytest
 
 from swarmlet.cli import service_logs, watch
 from swarmlet.cli.app import Failure
-from swarmlet.client.sync import Client
+from swarmlet.client.sync import Client, Refused
 from swarmlet.cluster.state import Draft
 from swarmlet.docker.multiplexing import PREFIX
 from swarmlet.model import TaskState
@@ -79,7 +79,7 @@ def test_a_slow_answer_makes_a_longer_pause(
     patience = watch._Patience(Client())
     now.append(100.0)  # what came before the question does not count
     patience.ask(lambda: now.append(100.0 + took))
-    patience.pause()
+    patience.pause(within=0)
     assert slept == [pause]
 
 
@@ -226,3 +226,23 @@ def test_what_a_manager_knew_last_is_no_proof(shell: Shell, clock: Clock, back_a
         assert (code, "converged" in out, clock.now) == (0, True, back_at)
     else:
         assert (code, "converged" in out, "no manager leads" in said) == (1, False, True)
+
+
+@pytest.mark.parametrize(("has_watch", "cursors"), [(True, ["", "1", "2"]), (False, [""])])
+def test_it_waits_on_the_watch_of_a_leader_that_has_one(
+    monkeypatch: pytest.MonkeyPatch, has_watch: bool, cursors: list[str]
+) -> None:
+    asked = []
+
+    def get(_: Client, path: str, **query: Any) -> Any:
+        asked.append(query["since"])
+        if not has_watch:
+            raise Refused(404, f"page not found: {path}")
+        return {"Cursor": str(len(asked))}
+
+    monkeypatch.setattr(watch, "time", SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: None))
+    monkeypatch.setattr(Client, "get", get)
+    patience = watch._Patience(Client())
+    for _ in range(3):
+        patience.pause()
+    assert asked == cursors

@@ -9,8 +9,7 @@ import pytest
 from swarmlet.cluster.session import EndpointView, ItemKey, Kind
 from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager import attachments, networks
-from swarmlet.manager.allocator import Allocator
+from swarmlet.manager import networks
 from swarmlet.manager.errors import Conflicting, Denied
 from swarmlet.model import (
     ContainerEndpoint,
@@ -53,12 +52,7 @@ def join(
         names=("db", container[:12]),
         address_ipv6=ipv6,
     )
-    draft = Draft(world.state)
-    given = attachments.put(
-        world.state, draft, asked, Allocator(world.state, world.rng, world.hosts)
-    )
-    assert world.commit(draft.change())
-    return given
+    return world.put(asked)
 
 
 def test_only_the_nodes_of_the_network_are_told_of_it() -> None:
@@ -137,9 +131,8 @@ def test_a_node_speaks_for_its_own_containers_on_attachable_networks() -> None:
     db = join(world, shop, DB, "n1")
     with pytest.raises(Denied, match="of another node"):
         join(world, shop, DB, "n2")
-    draft = Draft(world.state)
-    assert attachments.remove(world.state, draft, [db.id], NodeId("n2")) == ""
-    assert attachments.remove(world.state, draft, [db.id], NodeId("n1")) == db.id
+    assert world.delete(db, node=NodeId("n2")) == ""
+    assert world.delete(db, node=NodeId("n1")) == db.id
     world, closed = with_shop(attachable=False)
     with pytest.raises(Denied, match="not manually attachable"):
         join(world, closed, DB, "n1")

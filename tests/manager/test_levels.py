@@ -7,7 +7,7 @@ import dataclasses
 import pytest
 
 from swarmlet.api.convert.node import write_node
-from swarmlet.cluster.state import SCHEMA, SINCE, ClusterState, Draft
+from swarmlet.cluster.state import SCHEMA, ClusterState, Draft
 from swarmlet.cluster.store import COMMAND_FORMAT, Store
 from swarmlet.manager import levels, networks
 from swarmlet.manager.allocator import Allocator
@@ -30,6 +30,7 @@ from swarmlet.model import (
     Table,
     UpdatePhase,
 )
+from swarmlet.model.objects import SINCE
 from swarmlet.util.codec import BadMessage, pack
 from tests.api.fakecluster import H1, H3, FakeCluster
 from tests.manager.leading import lead

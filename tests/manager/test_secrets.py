@@ -11,7 +11,7 @@ from swarmlet.cluster.session import FILE_KINDS, RECORDS_BYTES_MAX, RECORDS_MAX,
 from swarmlet.cluster.state import Draft
 from swarmlet.daemon.clusterevents import between
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager import secrets as payloads
+from swarmlet.manager import kinds, secrets
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
 from swarmlet.model import (
     Availability,
@@ -24,6 +24,7 @@ from swarmlet.model import (
     ReplicatedJob,
     Secret,
     ServiceSpec,
+    Table,
     UpdateConfig,
     UpdatePhase,
     UpdateStatus,
@@ -35,16 +36,11 @@ from tests.manager.world import World, service_spec, with_task
 
 
 def add(world: World, name: str, data: bytes = b"x") -> Secret:
-    draft = Draft(world.state)
-    made = payloads.create(
-        world.state, draft, Secret, id_=f"id-{name}", name=name, data=data, labels={}, now=1.0
-    )
-    world.commit(draft.change())
-    return made
+    return world.put(Secret(id="", name=name, data=data), f"id-{name}")
 
 
-def using(*secrets: Secret) -> ServiceSpec:
-    references = tuple(FileReference(id=s.id, name=s.name, target=s.name) for s in secrets)
+def using(*rows: Secret) -> ServiceSpec:
+    references = tuple(FileReference(id=s.id, name=s.name, target=s.name) for s in rows)
     container = ContainerTemplate(image="busybox:1", secrets=references)
     return with_task(service_spec("web", replicas=1), container=container)
 
@@ -63,9 +59,8 @@ def test_only_the_node_of_a_task_that_needs_it_is_told_a_secret() -> None:
 
 def test_configs_stay_on_a_node_for_a_jobs_next_run_and_secrets_do_not() -> None:
     world = World(1)
-    spec, draft = using(add(world, "token")), Draft(world.state)
-    payloads.create(world.state, draft, Config, id_="c", name="c", data=b"x", labels={}, now=1.0)
-    world.commit(draft.change())
+    spec = using(add(world, "token"))
+    world.put(Config(id="", name="c", data=b"x"), "c")
     configs = (FileReference(id="c", name="c", target="c"),)
     spec = with_task(spec, container=dataclasses.replace(spec.task.container, configs=configs))
     job = world.add_service(dataclasses.replace(spec, mode=ReplicatedJob(completions=1)))
@@ -107,13 +102,8 @@ def test_what_a_service_uses_stays_until_its_update_has_ended() -> None:
 
 
 def remove(world: World, secret: Secret, *, if_unused: bool = True) -> None:
-    payloads.remove(world.state, Draft(world.state), Secret, id_=secret.id, if_unused=if_unused)
-
-
-def remove_for_good(world: World, secret: Secret) -> None:
-    draft = Draft(world.state)
-    payloads.remove(world.state, draft, Secret, id_=secret.id)
-    assert world.commit(draft.change())
+    asked = kinds.Delete(table=Table.SECRET, ids=(secret.id,), if_unused=if_unused)
+    kinds.delete(world.state, Draft(world.state), asked)
 
 
 def test_what_is_removed_under_an_old_task_is_hidden_and_goes_with_that() -> None:
@@ -128,15 +118,15 @@ def test_what_is_removed_under_an_old_task_is_hidden_and_goes_with_that() -> Non
     world.drain("n2", Availability.PAUSE)
     world.update(web, dataclasses.replace(using(), mode=Global()))
     before = world.state
-    remove_for_good(world, old)
+    world.delete(old)
     assert [one.action for one in between(before, world.state)] == ["remove"]
     world.tick(30)
-    assert not payloads.listed(world.state, Secret)
+    assert not kinds.listed(world.state, Table.SECRET)
     assert of_kind(told(world, NodeId("n2")), Kind.SECRET)
     with pytest.raises(NotFound):
         remove(world, old)
     with pytest.raises(SpecError, match="secret old not found"):
-        payloads.check_references(world.state, using(old))
+        secrets.check_references(world.state, using(old))
     before = world.state
     world.drain("n2", Availability.ACTIVE)
     world.tick(30)
@@ -145,7 +135,7 @@ def test_what_is_removed_under_an_old_task_is_hidden_and_goes_with_that() -> Non
     service = world.state.services[web]
     assert service.previous_spec is not None
     with pytest.raises(SpecError, match="secret old was removed, so there is no way back"):
-        payloads.check_references(world.state, service.previous_spec, service)
+        secrets.check_references(world.state, service.previous_spec, service)
 
 
 @pytest.mark.parametrize("is_taken", [False, True])
@@ -158,25 +148,25 @@ def test_an_update_that_fails_goes_back_to_what_was_removed_meanwhile(is_taken: 
     world.broken.add("busybox:2")
     back = UpdateConfig(failure_action=FailureAction.ROLLBACK)
     world.update(web, dataclasses.replace(service_spec(image="busybox:2"), update=back))
-    remove_for_good(world, old)
+    world.delete(old)
     other = dataclasses.replace(old, id="other", labels={})
     if is_taken:
         world.write(other)
     world.tick(60)
-    (seen,) = payloads.listed(world.state, Secret).values()
+    (seen,) = kinds.listed(world.state, Table.SECRET).values()
     assert (seen.id, seen.labels) == (("other", {}) if is_taken else (old.id, old.labels))
     assert world.phase(web) is UpdatePhase.ROLLBACK_COMPLETED
     assert of_kind(told(world, NodeId("n1")), Kind.SECRET)
-    payloads.check_references(world.state, using(old), world.state.services[web])  # as to scale it
+    secrets.check_references(world.state, using(old), world.state.services[web])  # as to scale it
 
 
 def test_long_labels_are_not_kept_with_what_is_hidden() -> None:
     world = World(1)
     old = add(world, "old")
-    world.write(dataclasses.replace(old, labels={"a": "x" * payloads.HIDDEN_LABELS_BYTES_MAX}))
+    world.write(dataclasses.replace(old, labels={"a": "x" * secrets.HIDDEN_LABELS_BYTES_MAX}))
     web = world.add_service(using(old))
     world.update(web, using())
-    remove_for_good(world, old)
+    world.delete(old)
     assert not world.state.rows(Secret.table)[old.id].labels
 
 
@@ -225,7 +215,7 @@ def test_what_cannot_be_kept_is_refused() -> None:
     add(world, "token")
     with pytest.raises(Conflicting, match="secret token already exists"):
         add(world, "token")
-    for data in (b"", bytes(payloads.DATA_BYTES_MAX + 1)):
+    for data in (b"", bytes(secrets.DATA_BYTES_MAX + 1)):
         with pytest.raises(SpecError, match="a secret has 1 to 512000"):
             add(world, "other", data)
     add(world, "two..dots")
@@ -235,25 +225,21 @@ def test_what_cannot_be_kept_is_refused() -> None:
     add(world, "n" * 64)
     with pytest.raises(SpecError, match="a name has at most 64"):
         add(world, "n" * 65)
-    add(world, "largest", bytes(payloads.DATA_BYTES_MAX))
-    draft = Draft(world.state)
-    config = payloads.create(
-        world.state, draft, Config, id_="c", name="token", data=b"x", labels={}, now=1.0
-    )
-    assert config.name == "token"  # the two kinds have names of their own
+    add(world, "largest", bytes(secrets.DATA_BYTES_MAX))
+    world.put(Config(id="", name="token", data=b"x"), "c")  # each kind has its own names
     with pytest.raises(NotFound):
-        payloads.remove(world.state, draft, Config, id_="id-token")
+        world.delete(Config(id="id-token", name="token", data=b""))
     with pytest.raises(OutOfSequence):
-        payloads.relabel(world.state, draft, Secret, id_="id-token", labels={}, version=0, now=2.0)
+        world.put(Secret(id="id-token", name="token", data=b"x", version=0))
 
 
 def test_a_spec_names_secrets_that_are_there() -> None:
     world = World(1)
     token = add(world, "token")
-    payloads.check_references(world.state, using(token))
+    secrets.check_references(world.state, using(token))
     gone = dataclasses.replace(token, id="gone")
     with pytest.raises(SpecError, match=r"secrets\[1\]: secret token not found"):
-        payloads.check_references(world.state, using(token, gone))
+        secrets.check_references(world.state, using(token, gone))
 
 
 def test_every_piece_of_an_assignment_fits_into_a_frame() -> None:
@@ -269,17 +255,19 @@ def test_every_piece_of_an_assignment_fits_into_a_frame() -> None:
 
 async def test_the_store_tells_raft_how_much_was_deleted() -> None:
     control = control_of(leadership := lead(World(1)))
-    made = await control.create_payload(Config, name="large", data=bytes(100_000), labels={})
+    await control.put(Config(id="", name="large", data=bytes(100_000)))
+    ids = tuple(leadership.store.state.rows(Table.CONFIG))
     assert leadership.store.freed_bytes == 0
-    await control.remove_payload(Config, made.id)
+    await control.delete(kinds.Delete(table=Table.CONFIG, ids=ids))
     assert 100_000 < leadership.store.freed_bytes < 101_000
 
 
 async def test_labels_that_are_there_already_are_not_written_again() -> None:
     control = control_of(leadership := lead(World(1)))
-    made = await control.create_payload(Secret, name="token", data=b"x", labels={"a": "b"})
+    await control.put(Secret(id="", name="token", data=b"x", labels={"a": "b"}))
+    (made,) = leadership.store.state.rows(Table.SECRET).values()
     before = leadership.store.state.index
-    assert await control.relabel_payload(Secret, made.id, {"a": "b"}, version=made.version) == made
+    await control.put(made)
     assert leadership.store.state.index == before
-    await control.relabel_payload(Secret, made.id, {}, version=made.version)
+    await control.put(dataclasses.replace(made, labels={}))
     assert leadership.store.state.index > before

@@ -10,8 +10,7 @@ from trio.testing import memory_stream_pair
 from swarmlet.cluster import wire
 from swarmlet.cluster.assignment import Assignment, Receiver
 from swarmlet.cluster.session import RECORDS_MAX, Assign, Item, ItemKey, Kind
-from swarmlet.cluster.state import Draft
-from swarmlet.manager import assignmentdiffs, secrets
+from swarmlet.manager import assignmentdiffs
 from swarmlet.manager.assignmentdiffs import DiffCache
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.sessions import Session
@@ -44,11 +43,9 @@ async def test_a_large_config_and_many_removals_arrive_together() -> None:
 
 def with_configs(count: int) -> World:
     world = World(1)
-    draft = Draft(world.state)
     for name in map(str, range(count)):
         data = name.encode() * 400_000
-        secrets.create(world.state, draft, Config, id_=name, name=name, data=data, labels={}, now=1)
-    world.commit(draft.change())
+        world.put(Config(id="", name=name, data=data), name)
     files = tuple(FileReference(id=id_, name=id_, target=id_) for id_ in map(str, range(count)))
     container = ContainerTemplate(image="busybox:1", configs=files)
     world.add_service(with_task(service_spec("web", replicas=1), container=container))

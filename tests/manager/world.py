@@ -8,10 +8,11 @@ from __future__ import annotations
 import dataclasses
 import random
 from collections.abc import Iterable, Sequence
+from typing import Any
 
 from swarmlet.cluster.session import HostView, Report
 from swarmlet.cluster.state import SCHEMA, Applied, Change, ClusterState, Draft, apply
-from swarmlet.manager import bindings, orchestrator, reaper, scheduler
+from swarmlet.manager import bindings, kinds, orchestrator, reaper, scheduler
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.changes import changes_of, delete_service, new_id, put_spec
 from swarmlet.manager.decisions import Decision, Decisions, at_once, straight
@@ -112,6 +113,22 @@ class World:
         for row in rows:
             draft.put(row)
         self.commit(draft.change())
+
+    def put[R: Object](self, asked: R, id_: str = "") -> R:
+        """Store an object of a simple kind by its rules; a new named one gets *id_*."""
+        allocator = Allocator(self.state, self.rng, self.hosts)
+        context = kinds.Put(
+            state=self.state, now=self.now, new_id=lambda: id_, allocator=lambda: allocator
+        )
+        stored = kinds.put(context, draft := Draft(self.state), asked)
+        assert self.commit(draft.change())
+        return stored
+
+    def delete(self, row: Object, **how: Any) -> str:
+        draft, asked = Draft(self.state), kinds.Delete(table=row.table, ids=(row.id,), **how)
+        deleted = kinds.delete(self.state, draft, asked)
+        assert self.commit(draft.change())
+        return deleted
 
     def add_node(self, name: str) -> None:
         self.write(self._node(name))

@@ -1,8 +1,8 @@
 """Sends calls to a function's tasks, and scales the function to its calls.
 
-What this gateway knows of a function is looked up again every few seconds while it is called, and
-when a task cannot be reached. It stays in use while no leader answers. A call that finds no task
-asks for one, and waits.
+What this gateway knows of a function is looked up again when it is called after the watch has seen
+a change, and when a task cannot be reached. It stays in use while no leader answers. A call that
+finds no task asks for one, and waits.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from swarmlet.addons.functions.scaling import USED, Scaling, Used
 from swarmlet.addons.functions.spec import FUNCTION, replicas_of
 from swarmlet.client.asyncclient import Connector, Daemon
 from swarmlet.client.sync import ClientError, Refused
+from swarmlet.client.watch import Watch, expired
 from swarmlet.fields.errors import SpecError
 from swarmlet.http.reverseproxy import Pool
 from swarmlet.http.upstream import Upstream
@@ -32,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 #: Where a function listens, as OpenFaaS has it.
 PORT = 8080
-#: Seconds for which a function's tasks are taken to be those that were there.
+#: The fewest seconds between two looks at a function whose tasks answer, however much changes.
 FRESH_SECONDS = 2.0
 #: For the leader to say where they are now, before a call goes on with those.
 PATIENCE_SECONDS = 1.0
@@ -83,6 +84,7 @@ class Function:
         self.invocations = 0
         self.used = Used()
         self.looked_at = -FRESH_SECONDS
+        self.changed = expired()  # since the last look at its service began
         self.is_unanswered = False  # the last look: calls leave the next one to keep_sizes()
         self._looking, self.changing = trio.Lock(), trio.Lock()
         self._shared_looks = 0
@@ -104,7 +106,11 @@ class Function:
 
     @property
     def is_stale(self) -> bool:
-        return trio.current_time() - self.looked_at >= FRESH_SECONDS
+        return self.changed.is_set() and trio.current_time() - self.looked_at >= FRESH_SECONDS
+
+    def expire(self) -> None:
+        """Have the next call look at it again."""
+        self.looked_at, self.changed = -FRESH_SECONDS, expired()
 
     @property
     def in_flight(self) -> int:
@@ -142,6 +148,9 @@ class Calls:
         self.seconds = seconds
         self.functions: dict[str, Function] = {}
         self._more = trio.Event()
+        self._watch = Watch(daemon, "service", "task", "node")
+        self._services: list[dict[str, Any]] = []  # of all functions, as they were listed last
+        self._changed = expired()  # since then
 
     def function(self, name: str) -> Function:
         return self.functions.setdefault(name, Function(name))
@@ -214,7 +223,7 @@ class Calls:
                     raise CallFailed(429, str(exc)) from None
                 function.shun(place.task)
                 if place.runs or function.looked_at == looked_at:  # else another call has looked
-                    function.looked_at = -FRESH_SECONDS
+                    function.expire()
                 if place.task in refused:  # so were all others
                     await trio.sleep_until(now + REFUSED_PAUSE)
                 since = refused.setdefault(place.task, now)
@@ -296,6 +305,7 @@ class Calls:
 
     async def look(self, function: Function) -> None:
         """Learn the function's size, labels and tasks. Raises CallFailed."""
+        changed = self._watch.mark()
         service = await self.find_service(function.name)
         if FUNCTION not in (service.get("Spec", {}).get("Labels") or {}):
             self.functions.pop(function.name, None)
@@ -306,7 +316,7 @@ class Calls:
             await self._look_at_tasks(function)
         else:
             function.tasks = {}
-        function.looked_at = trio.current_time()
+        function.looked_at, function.changed = trio.current_time(), changed
 
     def _learn(self, function: Function, service: dict[str, Any]) -> None:
         function.service = service
@@ -361,7 +371,7 @@ class Calls:
 
         service = await self.update(function.service, resized, queryRegistry=False, autoscaled=True)
         self._learn(function, service)
-        function.looked_at = -FRESH_SECONDS  # it has another version now
+        function.expire()  # it has another version now
         logger.info("function scaled name=%s replicas=%d", function.name, replicas_of(service))
 
     async def update(
@@ -371,7 +381,7 @@ class Calls:
 
         If another one has changed the service meanwhile, *spec_for* is asked again with that.
         """
-        path = f"/services/{service['ID']}"
+        path, self._changed = f"/services/{service['ID']}", expired()
         for tries_left in reversed(range(TRIES)):
             spec, version = spec_for(service), service["Version"]["Index"]
             try:
@@ -385,6 +395,11 @@ class Calls:
 
     async def keep_sizes(self) -> None:
         """Give every function the tasks that it needs, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch.run)
+            await self._adjust_forever()
+
+    async def _adjust_forever(self) -> None:
         while True:
             try:
                 await self._adjust_all()
@@ -397,7 +412,11 @@ class Calls:
     async def _adjust_all(self) -> None:
         for function in tuple(self.functions.values()):  # also those that were removed
             await function.idle.close_old()
-        for service in await self._daemon.ask("GET", "/services", filters={"label": [FUNCTION]}):
+        if self._changed.is_set():
+            changed, filters = self._watch.mark(), {"label": [FUNCTION]}
+            self._services = await self._daemon.ask("GET", "/services", filters=filters)
+            self._changed = changed
+        for service in self._services:
             name = service["Spec"]["Name"]
             function = self.function(name)
             try:

@@ -1,7 +1,7 @@
 """The routes and the tasks of their services, as the leader told them last.
 
-They are asked for only while requests come. Tasks run on without a leader, so what is known stays
-in use while none answers.
+They are listed only while requests come, and only after the watch has seen a change. Tasks run on
+without a leader, so what is known stays in use while none answers.
 """
 
 from __future__ import annotations
@@ -19,13 +19,14 @@ import trio
 from swarmlet.addons.ingress.routes import LABEL, Route, read_routes
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError
+from swarmlet.client.watch import Watch, expired
 from swarmlet.fields.errors import SpecError
 from swarmlet.util.numerals import is_number
 from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
-#: Seconds for which routes and tasks are taken to be those that were there.
+#: The fewest seconds between two looks, however much changes.
 FRESH_SECONDS = 1.0
 #: From the beginning of a look, until requests go on with what is known.
 PATIENCE_SECONDS = 0.5
@@ -43,6 +44,8 @@ class Table:
 
     def __init__(self, daemon: Daemon) -> None:
         self._daemon = daemon
+        self._watch = Watch(daemon, "service", "task", "node")
+        self._changed = expired()  # since the last look began
         self.routes: list[Route] = []
         self._tasks: dict[str, list[tuple[str, str]]] = {}  # by service: task and node
         self._old_ports: dict[tuple[str, Route], int] = {}  # of tasks that await their update
@@ -70,9 +73,12 @@ class Table:
         return [route for route in self.routes if requests_of(route) in taken]
 
     async def refresh(self, age: float = FRESH_SECONDS) -> None:
-        """Look if the last look is older than *age*. Raises ClientError if nothing is known."""
+        """Look if something may have changed, and the last look is older than *age*.
+
+        Raises ClientError if nothing is known.
+        """
         now = trio.current_time()
-        if now - self._ended_at >= age:
+        if self._changed.is_set() and now - self._ended_at >= age:
             if not self._wanted.is_set():
                 self._began_at = now
                 self._wanted.set()
@@ -86,10 +92,17 @@ class Table:
 
     async def follow(self) -> None:
         """Look whenever that is wanted, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch.run)
+            await self._look_when_wanted()
+
+    async def _look_when_wanted(self) -> None:
         while True:
             await self._wanted.wait()
             try:
+                changed = self._watch.mark()
                 await self._look()
+                self._changed = changed
                 self._is_known, self._failure = True, ""
             except Exception as exc:  # also a bug, which must not end the requests under way
                 if not self._failure:

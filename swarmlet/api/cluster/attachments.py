@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import ipaddress
 import re
-import time
 from typing import Any
 
 from swarmlet.api.http.call import Call, Route
@@ -15,7 +14,8 @@ from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import ApiError
-from swarmlet.model import ContainerEndpoint, Endpoint, NetworkId, NodeId, endpoint_id
+from swarmlet.manager.kinds import Delete
+from swarmlet.model import ContainerEndpoint, Endpoint, NetworkId, NodeId, Table, endpoint_id
 
 #: Names of one container on one network; each is in the state and in every node's memory.
 NAMES_MAX = 256
@@ -40,8 +40,8 @@ async def put_endpoint(call: Call) -> None:
             raise ApiError(400, f"{name[:64]!r} cannot be asked for in DNS; choose another alias")
     if mac and _MAC.fullmatch(mac) is None:
         raise ApiError(400, f"{mac[:20]!r} is not a MAC address of one interface")
-    now, network = time.time(), NetworkId(fields.text("Network"))
-    await call.control.put_container_endpoint(
+    network = NetworkId(fields.text("Network"))
+    await call.control.put(
         ContainerEndpoint(
             id=endpoint_id(container, network),
             container=container,
@@ -54,8 +54,6 @@ async def put_endpoint(call: Call) -> None:
             ),
             names=names,
             address_ipv6=_address(fields.text("AddressIPv6")),
-            created_at=now,
-            updated_at=now,
         )
     )
 
@@ -74,7 +72,8 @@ def _write_made(made: str) -> dict[str, Any]:
 
 
 async def remove_endpoints(call: Call) -> None:
-    await call.control.remove_container_endpoints(call.request.query.all("id"), _node_of(call))
+    ids = tuple(call.request.query.all("id"))
+    await call.control.delete(Delete(table=Table.CONTAINER_ENDPOINT, ids=ids, node=_node_of(call)))
 
 
 def _node_of(call: Call) -> NodeId:

@@ -9,14 +9,14 @@ from __future__ import annotations
 from functools import partial
 
 from swarmlet.api.cluster.mountchecks import ask_nodes, check_mounts
-from swarmlet.api.cluster.secrets import read_new_payload
+from swarmlet.api.cluster.secrets import Payloads
 from swarmlet.api.cluster.services import check_spec, preview_images
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
-from swarmlet.cluster.state import ClusterState, Draft
+from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, json_response
 from swarmlet.manager import levels, secrets
@@ -57,10 +57,8 @@ async def network(call: Call) -> Answer:
 
 
 async def payload[P: (Secret, Config)](cls: type[P], call: Call) -> Answer:
-    name, data, labels, templating = await read_new_payload(call)
-    empty = ClusterState()  # another client may take the name meanwhile, so it is not checked
-    create = partial(secrets.create, empty, Draft(empty), cls, id_="", now=0.0)
-    create(name=name, data=data, labels=labels, templating=templating)
+    # Another client may take the name meanwhile, so that is not checked.
+    secrets.check_new(await Payloads(cls).read_new(Fields(await call.request.body.json())))
     return json_response({})
 
 

@@ -5,8 +5,6 @@ The registry that clients see is at each node (api/distribution).
 
 from __future__ import annotations
 
-import time
-
 from swarmlet.api.backend import write_nodes
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
@@ -15,6 +13,7 @@ from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_response
 from swarmlet.images.manifest import BLOB_BYTES_MAX
 from swarmlet.images.reference import parse_digest, parse_reference
+from swarmlet.manager import kinds
 from swarmlet.model import ImageTag, Role, Table
 
 #: The length of a media type that a client gives.
@@ -24,7 +23,7 @@ TYPE_LENGTH_MAX = 200
 async def list_tags(call: Call) -> Answer:
     """All tags, or those of one repository with the nodes that have them."""
     repository = call.params.get("name", "")
-    rows = call.view.state.rows(Table.IMAGE_TAG).values()
+    rows = kinds.listed(call.view.state, Table.IMAGE_TAG).values()
     tags = [tag for tag in rows if not repository or tag.id.rpartition(":")[0] == repository]
     listed = [
         {"Name": tag.id, "Digest": tag.digest, "Size": tag.size, "MediaType": tag.media_type}
@@ -44,7 +43,7 @@ async def put_tag(call: Call) -> None:
     size = fields.integer("Size")
     if not 0 < size <= BLOB_BYTES_MAX:
         raise ApiError(400, f"Size: {size} bytes are not a manifest's")
-    now, peer = time.time(), call.request.peer
+    peer = call.request.peer
     tag = ImageTag(
         id=name,
         digest=parse_digest(fields.text("Digest")),
@@ -52,15 +51,13 @@ async def put_tag(call: Call) -> None:
         media_type=media_type,
         node=peer.node if peer is not None else call.node.status.node_id,
         role=_role_of(call),
-        created_at=now,
-        updated_at=now,
     )
-    await call.control.put_image_tag(tag)
+    await call.control.put(tag)
 
 
 async def remove_tags(call: Call) -> None:
-    names = [f"{call.params['name']}:{tag}" for tag in call.request.query.all("tag")]
-    await call.control.remove_image_tags(names, _role_of(call))
+    names = tuple(f"{call.params['name']}:{tag}" for tag in call.request.query.all("tag"))
+    await call.control.delete(kinds.Delete(table=Table.IMAGE_TAG, ids=names, role=_role_of(call)))
 
 
 def _role_of(call: Call) -> Role:

@@ -13,9 +13,9 @@ from swarmlet.api.cluster.taskhistory import Row, ids_beginning, in_places_of, r
 from swarmlet.api.convert.task import task_name
 from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.errors import Ambiguous, NotFound
-from swarmlet.manager.secrets import listed
+from swarmlet.manager.kinds import listed
 from swarmlet.manager.view import View
-from swarmlet.model import Config, JoinToken, Network, Node, Object, Secret, Service
+from swarmlet.model import JoinToken, Network, Node, Object, Service, Table
 
 
 def find_service(state: ClusterState, reference: str) -> Service:
@@ -36,8 +36,9 @@ def find_token(state: ClusterState, reference: str) -> JoinToken:
     return _find(state.join_tokens, "token", reference, lambda token: [])
 
 
-def find_payload[P: (Secret, Config)](state: ClusterState, cls: type[P], reference: str) -> P:
-    return _find(listed(state, cls), cls.table.value, reference, lambda row: [row.name])
+def find_named(state: ClusterState, table: Table, reference: str) -> Any:
+    """An object of a simple kind that users name."""
+    return _find(listed(state, table), table.value, reference, lambda row: [row.name])
 
 
 def find_row(view: View, reference: str, *, masked: bool = False) -> Row:

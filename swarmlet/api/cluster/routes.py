@@ -15,6 +15,7 @@ from swarmlet.api.cluster import (
     swarm,
     tasks,
     volumes,
+    watch,
 )
 from swarmlet.api.host import mountsources
 from swarmlet.api.http.call import Route
@@ -34,4 +35,5 @@ ROUTES: tuple[Route, ...] = (
     *imagetags.ROUTES,
     *logs.ROUTES,
     *containerlookup.ROUTES,
+    *watch.ROUTES,
 )

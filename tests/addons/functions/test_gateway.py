@@ -190,7 +190,7 @@ class Shared(Gateway):
     async def ask(self, method: str, path: str, document: Any = None, **query: Any) -> Any:
         await trio.sleep(0.01)
         self.looks += path == "/tasks"
-        if self.is_removed:
+        if self.is_removed and path != "/swarmlet/watch":
             return []
         if method == "POST" and self.is_overtaken:
             self.is_overtaken = False
@@ -414,3 +414,23 @@ async def test_no_registry_is_asked_for_the_file_of_a_module(
     request, gateway = replace(request_of(method, path, **document), query=Query(query)), Gateway()
     await Administration(cast(Daemon, gateway), gateway.calls).respond(request, "functions")
     assert gateway.changes[0][2].get("queryRegistry", True) is not is_file
+
+
+async def test_with_a_watch_functions_are_listed_only_after_a_change(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
+    gateway = Gateway()
+    gateway.changed = trio.Event()
+    gateway.extension["Autoscale"] = {"Max": 2}  # so that the gateway itself changes nothing
+    nursery.start_soon(gateway.calls.keep_sizes)
+    for _ in range(3):
+        await trio.sleep(2 * LOOK_SECONDS)
+        before = gateway.lists
+        await gateway.call()
+    await trio.sleep(2 * LOOK_SECONDS)
+    assert gateway.lists == before
+    gateway.tasks, gateway.listening = {"new": "running"}, {"old", "new"}
+    gateway.changed.set()
+    await trio.sleep(0.01)
+    await gateway.call()
+    assert gateway.tried[-1] == "new"

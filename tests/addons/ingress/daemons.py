@@ -27,6 +27,8 @@ class Pretended:
         self.listening = {"old"}
         self.lost: dict[str, float] = {}  # the seconds that a try costs, by task
         self.has_leader = True
+        self.changed: trio.Event | None = None  # ends a watch; None: the leader has no watch
+        self.lists = 0  # of services and tasks
         self.tried: list[str] = []
         self.changes: list[tuple[str, Any, dict[str, Any]]] = []  # path, document and query
 
@@ -35,6 +37,13 @@ class Pretended:
         if not self.has_leader:
             await trio.sleep(LOSS_SECONDS)
             raise Refused(503, "The swarm does not have a leader")
+        if path == "/swarmlet/watch":
+            if self.changed is None:
+                raise Refused(404, "page not found")
+            await self.changed.wait()
+            self.changed = trio.Event()
+            return {"Cursor": "next"}
+        self.lists += method == "GET"
         if method != "GET":
             self.changes.append((path, document, query))
             return None

@@ -205,3 +205,19 @@ async def test_a_task_that_awaits_its_update_keeps_its_port(
     nursery.start_soon(table.follow)
     await table.refresh()
     assert {one.task: one.port for one in table.places(table.routes)} == {"old": port, "new": 80}
+
+
+async def test_with_a_watch_routes_are_listed_only_after_a_change(
+    site: Site, autojump_clock: MockClock
+) -> None:
+    site.changed = trio.Event()
+    for _ in range(2):  # the first look may begin before the watch does
+        await site.post()
+        await trio.sleep(FRESH_SECONDS)
+    before = site.lists
+    await trio.sleep(10 * FRESH_SECONDS)
+    assert ((await site.post())[0], site.lists) == (200, before)
+    site.labels["swarmlet.routes"] = "other"
+    site.changed.set()
+    await trio.sleep(0.01)
+    assert (await site.post())[0] == 404

@@ -1,0 +1,43 @@
+"""/swarmlet/watch: waits until objects of some kinds change, so that clients need not poll.
+
+It is a long poll, as Consul's blocking queries are. The answer is only a cursor: the client lists
+what it needs, and passes the cursor as `since` to wait for the next change. So no event can be
+lost, and the leader keeps nothing for a client.
+"""
+
+from __future__ import annotations
+
+import trio
+
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.rights import Right
+from swarmlet.http.exchange import Answer, ApiError, json_response
+from swarmlet.model import Table
+
+#: Well below the time that a node waits for the leader's answer (forwarding.py).
+WAIT_SECONDS_MAX = 30.0
+#: How often a waiting call checks that this node still leads.
+LEADER_CHECK_SECONDS = 1.0
+
+
+async def watch(call: Call) -> Answer:
+    query = call.request.query
+    kinds = query.all("kind")
+    if not kinds or not all(kind in Table for kind in kinds):
+        raise ApiError(400, f"kind: give one or more of {', '.join(Table)}")
+    tables, since = sorted(set(map(Table, kinds))), query.text("since")
+    try:
+        seconds = float(query.text("wait") or WAIT_SECONDS_MAX)
+    except ValueError:
+        seconds = -1.0
+    if not 0 <= seconds <= WAIT_SECONDS_MAX:
+        raise ApiError(400, f"wait: give 0 to {WAIT_SECONDS_MAX:g} seconds")
+    deadline = trio.current_time() + seconds
+    while True:
+        left = deadline - trio.current_time()
+        cursor = await call.control.watch(tables, since, min(left, LEADER_CHECK_SECONDS))
+        if cursor != since or left <= LEADER_CHECK_SECONDS:
+            return json_response({"Cursor": cursor})
+
+
+ROUTES = (Route("GET", "/swarmlet/watch", watch, Right.READ),)
