@@ -116,7 +116,7 @@ class Allocator:
             self._claim(network, network.subnets, address)
             if not ipv6 and address in self._chosen_ipv6.get(network.id, {}):
                 name = network.spec.name
-                reason = f"the address of IPv6 that goes with {address} is taken on network {name}"
+                reason = f"the IPv6 address that goes with {address} is taken on network {name}"
                 raise SpecError("IPv4Address", f"{reason}: choose one with --ip6")
         stored = ""
         if pools := network.pools_ipv6:

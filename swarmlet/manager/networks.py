@@ -116,9 +116,7 @@ def _with_ipv6(network: Network, first: str) -> Network:
     if subnet.prefixlen <= longest and not (spec.ip_range_ipv6 or spec.more_ipv6):
         pools = ()
     elif spec.ingress:  # every node is on it, whatever its release
-        reason = (
-            f"the ingress network has one subnet of IPv6, /{longest} or larger, without a range"
-        )
+        reason = f"the ingress network has one IPv6 subnet, /{longest} or larger, without a range"
         raise SpecError("ipam.config", reason)
     return dataclasses.replace(network, spec=spec, subnet_ipv6=str(subnet), pools_ipv6=pools)
 

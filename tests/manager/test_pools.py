@@ -121,7 +121,7 @@ def test_both_addresses_on_a_lan_move_with_their_task(world: World) -> None:
         ([SIX, SECOND], {"EnableIPv4": False}, "overlaps fd00:2::/125 of network net0"),
         ([SIX | {"IPRange": "fd00:3::/80"}], {}, "is not in fd00:1::/64"),
         ([{"IPRange": "fd00:1::/80"}], {}, "an IP range needs a subnet"),
-        ([RANGE], {"Ingress": True}, "the ingress network has one subnet of IPv6"),
+        ([RANGE], {"Ingress": True}, "the ingress network has one IPv6 subnet"),
         ([], SMALL_MTU | {"Ingress": True}, "the ingress network needs 576"),
     ],
 )
@@ -148,7 +148,7 @@ def test_a_subnet_of_ipv6_needs_the_flag_except_on_a_lan(world: World) -> None:
     plain = create(world, RANGE, EnableIPv6=False)
     assert not write_network(plain)["EnableIPv6"]
     assert without_effect(plain.spec) == [
-        "fd00:1::/64 has no effect: it is of IPv6, which needs --ipv6"
+        "fd00:1::/64 has no effect: it is an IPv6 subnet, which needs --ipv6"
     ]
     assert create(world, FOUR, SIX, EnableIPv6=False, **LAN).subnet_ipv6 == SIX["Subnet"]
 

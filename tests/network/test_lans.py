@@ -200,7 +200,7 @@ def test_a_subnet_of_ipv6_turns_ipv6_on_for_a_lan_and_not_for_a_bridge() -> None
     assert not bridge.ipv6
     assert (
         warning_for(bridge, lambda _: True)
-        == "fd00::/64 has no effect: it is of IPv6, which needs --ipv6"
+        == "fd00::/64 has no effect: it is an IPv6 subnet, which needs --ipv6"
     )
 
 

@@ -46,7 +46,7 @@ SPECIAL = {
 
 #: What `GET /networks?asked=true` adds: IPAM without what the swarm has chosen.
 ASKED = "AskedIPAM"
-NEEDS_IPV6 = "has no effect: it is of IPv6, which needs --ipv6"
+NEEDS_IPV6 = "has no effect: it is an IPv6 subnet, which needs --ipv6"
 
 
 def read_network_spec(body: Any) -> NetworkSpec:
