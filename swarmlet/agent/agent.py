@@ -49,7 +49,7 @@ from swarmlet.util.boundary import Boundary
 logger = logging.getLogger(__name__)
 
 #: Seconds for which running tasks wait for a manager's word, if the journal is lost.
-UNTOLD_PATIENCE = 60.0
+UNTOLD_TIMEOUT = 60.0
 
 
 class Agent:
@@ -59,7 +59,7 @@ class Agent:
         node: NodeId,
         node_name: str,
         executor: Executor,
-        amendments: Overrides,
+        overrides: Overrides,
         network: HostNetwork,
         journal: Journal,
         images: ImageStore,
@@ -94,7 +94,7 @@ class Agent:
         if self._receiver.current.remembered:
             self._is_told.set()
         self._receiving = trio.Lock()
-        self._storing = AssignmentWriter(journal, self._receiver.current)
+        self._writer = AssignmentWriter(journal, self._receiver.current)
         self.images = Images(images, node, dial_sync, distance)
         self.network = network
         self._underlay = underlay or address
@@ -103,7 +103,7 @@ class Agent:
             images=self.images,
             network=self.network,
             place=Place(node, node_name, os.uname().machine, address),
-            amendments=amendments,
+            overrides=overrides,
             connected=lambda: self.link.connected,
             wait_connected=self._wait_connected,
             report=self._report,
@@ -154,7 +154,7 @@ class Agent:
             else:
                 nursery.start_soon(self._work_when_told)
             nursery.start_soon(self.link.run)
-            nursery.start_soon(self._boundary.keep_up, self._storing.run)
+            nursery.start_soon(self._boundary.keep_up, self._writer.run)
             nursery.start_soon(self._boundary.keep_up, self._replicas.run)
             nursery.start_soon(self._tell_of_images)
             nursery.start_soon(
@@ -179,8 +179,8 @@ class Agent:
         The journal is lost, and by an empty assignment all would end. Not for ever: names are not
         answered meanwhile, nor can any container start, and the managers replace a silent node's.
         """
-        logger.warning("tasks run on until a manager tells of them seconds=%d", UNTOLD_PATIENCE)
-        with trio.move_on_after(UNTOLD_PATIENCE):
+        logger.warning("tasks run on until a manager tells of them seconds=%d", UNTOLD_TIMEOUT)
+        with trio.move_on_after(UNTOLD_TIMEOUT):
             await self._is_told.wait()
         await self._work()
 
@@ -233,7 +233,7 @@ class Agent:
                 # This spares the disk: no change writes nothing, and passing changes little.
                 # Also if the session ends now: in the next one this would not be a change.
                 with trio.CancelScope(shield=True):
-                    await self._storing.store(current, difference)
+                    await self._writer.store(current, difference)
             if has_changed or before.remembered:
                 self._spread(current)
                 self.worker.assign(current)

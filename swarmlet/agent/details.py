@@ -38,7 +38,7 @@ def containers_of(
         row = row_id(end.container)
         name = f"{own_name.removesuffix(entry.id)}{row}"
         yield TaskDetails(container=end.container, name=name, config=config, is_log_only=True)
-    yield from _companions_of(entry, task, find_network)
+    yield from _sidecars_of(entry, task, find_network)
     if not entry.container:
         return
     yield TaskDetails(
@@ -77,15 +77,15 @@ def _as_assigned(config: ContainerConfig, task: TaskAssignment) -> ContainerConf
     return replace(config, image=task.template.container.image, ports=ports, exposed=tuple(exposed))
 
 
-def _companions_of(
+def _sidecars_of(
     entry: LocalTask, task: TaskAssignment, find_network: Callable[[str], NetworkView | None]
 ) -> Iterator[TaskDetails]:
-    for companion in task.template.companions:
-        part = entry.parts.get(companion.name)
+    for sidecar in task.template.companions:
+        part = entry.parts.get(sidecar.name)
         if part is None or part.config is None:
             continue
-        view = part_of(task, companion, "host")
-        made_from = replace(part.config, image=companion.container.image)
+        view = part_of(task, sidecar, "host")
+        made_from = replace(part.config, image=sidecar.container.image)
         config = _as_it_is_now(made_from, view, find_network)
         name = part.config.labels.get(TASK_NAME, view.name)
         for older in part.made:

@@ -93,7 +93,7 @@ def _free_at(folder: Path) -> Room:
     return Room(disk.f_bavail * disk.f_frsize, disk.f_favail if disk.f_files else float("inf"))
 
 
-class Keeper:
+class FileRetention:
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
         self._added = Notifier()
@@ -162,7 +162,7 @@ class ExitedContainers:
         self._executor = executor
         self._supervisor = executor.supervisor
         self._why = why
-        self.files = Keeper(executor.supervisor)
+        self.files = FileRetention(executor.supervisor)
 
     async def blame(self, entry: LocalTask, container: str, fault: str) -> None:
         """Note that *container* is to be stopped for a *fault* that a check or a hook has found."""
@@ -190,7 +190,7 @@ class ExitedContainers:
         notes = (EARLIER.read(self._supervisor, one.id) for one in reversed(states))
         entry.ends = next((note.ends for note in notes if note), ())
 
-    async def lay_aside(self, entry: LocalTask, exited: Exit) -> None:
+    async def retire(self, entry: LocalTask, exited: Exit) -> None:
         """The entry's container has ended, and another one is to take its place."""
         container, entry.container = entry.container, ""
         end = _end_of(container, exited, entry.log_tail, entry.error)

@@ -14,8 +14,8 @@ from swarmlet.agent import replicavolumes, taskvolumes, templates
 from swarmlet.agent import taskconfig as containers
 from swarmlet.agent.images import Images, UnpackedImage
 from swarmlet.agent.lifecycle import Phase
-from swarmlet.agent.readyports import ReadyPorts, doors_of
-from swarmlet.agent.task import LocalTask, Part
+from swarmlet.agent.readyports import ReadyPorts, ready_ports_of
+from swarmlet.agent.task import LocalSidecar, LocalTask
 from swarmlet.agent.templates import Place
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import Kind, NetworkView, PayloadView, ServiceView, TaskAssignment
@@ -41,7 +41,7 @@ logger = logging.getLogger(__name__)
 
 RESOLVER_ADDRESS = "127.0.0.11"
 #: Containers that are made at a time, and seconds after which a slow one lets the next begin.
-MAKING_AT_ONCE, MAKING_TURN = 8, 1.0
+CREATING_AT_ONCE, CREATING_TURN = 8, 1.0
 
 
 class ContainerFactory:
@@ -63,7 +63,7 @@ class ContainerFactory:
         self._renaming = trio.Lock()
         # One thread: with many, the loop would wait for Python's lock behind each of them.
         self._templating = FairSemaphore(1)
-        self._turns = FairSemaphore(MAKING_AT_ONCE)
+        self._turns = FairSemaphore(CREATING_AT_ONCE)
 
     async def fill_in(self, task: TaskAssignment) -> TaskAssignment:
         """With the task's words in its templates. Raises UnusableTemplate."""
@@ -82,7 +82,7 @@ class ContainerFactory:
         task = entry.task
         if task is None or not task.keeps_volumes or entry.progress.phase is Phase.ENDED:
             return
-        holders: list[tuple[TaskAssignment, LocalTask | Part]] = [(task, entry)]
+        holders: list[tuple[TaskAssignment, LocalTask | LocalSidecar]] = [(task, entry)]
         made = (one for one in task.template.companions if one.name in entry.parts)
         holders += ((containers.part_of(task, one, "host"), entry.parts[one.name]) for one in made)
         for part, holder in holders:
@@ -182,7 +182,7 @@ class ContainerFactory:
         return replace(host, users_refused=refused)
 
     async def announce(self, task: TaskAssignment, image: UnpackedImage) -> None:
-        """Not one that has a check to pass first, as in Docker; a companion may bring one."""
+        """Not one that has a check to pass first, as in Docker; a sidecar may bring one."""
         own = task.template.container
         is_checked = containers.healthcheck_of(own, image.config) or gate_of(own).is_closed
         is_due = task.endpoints and task.desired is Desired.RUNNING
@@ -201,7 +201,7 @@ class ContainerFactory:
 
     async def in_turn(self, task: TaskAssignment, work: Callable[[], Awaitable[None]]) -> None:
         """Tasks that failed together come back together: no other start waits for them all."""
-        await self._turns.begin(task.service, work, MAKING_TURN)
+        await self._turns.begin(task.service, work, CREATING_TURN)
 
     async def make(
         self,
@@ -226,8 +226,8 @@ class ContainerFactory:
             config = replace(config, mounts=(*config.mounts, *more))
         try:
             with self._executor.creating(id_):
-                host = replace(host, handed=await self._assign_devices(id_, config, lender))
-                whole = host.handed.added_to(config)
+                host = replace(host, host_devices=await self._assign_devices(id_, config, lender))
+                whole = host.host_devices.added_to(config)
                 spec = containers.build(task, whole, image.layers, host, id_=id_, image_id=image.id)
                 if config.mounts:
                     await taskvolumes.prepare_task_mounts(
@@ -255,13 +255,13 @@ class ContainerFactory:
         service = self._assignment().find(Kind.SERVICE, task.service, ServiceView)
         return (*task.ports, *(service.ports if service is not None else ()))
 
-    def doors_of(self, task: TaskAssignment, image: UnpackedImage) -> ReadyPorts | None:
+    def ready_ports_of(self, task: TaskAssignment, image: UnpackedImage) -> ReadyPorts | None:
         """What must be listened on before clients are sent to *task*; None: none are sent."""
         if not task.endpoints:
             return None
         service = self._assignment().find(Kind.SERVICE, task.service, ServiceView)
         usual = service.listens if service is not None else 0
-        return doors_of(self.published_of(task), image.config.exposed_ports, usual)
+        return ready_ports_of(self.published_of(task), image.config.exposed_ports, usual)
 
     async def _payloads_of(self, task: TaskAssignment) -> dict[str, bytes]:
         container, assignment = task.template.container, self._assignment()

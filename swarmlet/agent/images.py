@@ -59,13 +59,13 @@ CHUNK_BYTES = 256 * 1024
 FETCH_ATTEMPTS = 4
 FETCH_PAUSE = 1.5
 #: Seconds without progress until a registry is given up; what came stays for the next try.
-REGISTRY_PATIENCE = 600.0
+REGISTRY_TIMEOUT = 600.0
 
 #: Seconds without progress until a node that reads an image is given up, and between two questions.
-READER_PATIENCE, READER_PAUSE = 30.0, 1.0
+READER_TIMEOUT, READER_PAUSE = 30.0, 1.0
 
 #: Seconds for an answer on a kept connection, which may be dead; then a new one is made.
-KEPT_PATIENCE = 10.0
+KEPT_TIMEOUT = 10.0
 
 #: Seconds between two reports of an image's progress.
 TOLD_EVERY = 2.0
@@ -141,7 +141,7 @@ class PeerSource:
     async def _ask(self, request: BlobRequest) -> tuple[FrameStream, object]:
         if self._idle:
             # The other node may have closed a connection that was idle.
-            with suppress(OSError, EOFError), trio.move_on_after(KEPT_PATIENCE):
+            with suppress(OSError, EOFError), trio.move_on_after(KEPT_TIMEOUT):
                 return await self._ask_on(self._idle.pop(), request)
         return await self._ask_on(await self._dial(self._node), request)
 
@@ -342,7 +342,7 @@ class Images:
 
     def _got_on(self, digest: str, tell: Callable[[str], None], how_far: str) -> None:
         if digest in self._asking:
-            self._asking[digest].deadline = trio.current_time() + REGISTRY_PATIENCE
+            self._asking[digest].deadline = trio.current_time() + REGISTRY_TIMEOUT
         tell(how_far)
 
     def config(self, image: str) -> ImageConfig:
@@ -467,7 +467,7 @@ class Images:
             raise ImageNotFound("no other node has it, and `--pull never` leaves out its registry")
         reference = parse_reference(f"{name}@{digest}")
         credentials = decode_credentials_untrusted(registry_auth)
-        with trio.move_on_after(REGISTRY_PATIENCE) as scope:
+        with trio.move_on_after(REGISTRY_TIMEOUT) as scope:
             self._asking[digest] = scope
             try:
                 async with open_sources(
@@ -480,7 +480,7 @@ class Images:
                 del self._asking[digest]
             return True
         if trio.current_time() >= scope.deadline:
-            raise ImageNotFound(f"the registry of {name} did not answer in {REGISTRY_PATIENCE:g} s")
+            raise ImageNotFound(f"the registry of {name} did not answer in {REGISTRY_TIMEOUT:g} s")
         return False
 
     async def _fetch_from_nodes(self, name: str, digest: str) -> bool:
@@ -505,7 +505,7 @@ class Images:
         So the outside is read once. False if that node cannot, or gets no further.
         """
         seen: object = None
-        deadline = trio.current_time() + READER_PATIENCE
+        deadline = trio.current_time() + READER_TIMEOUT
         while trio.current_time() < deadline:
             # The leader names another one if the reader's task has ended.
             view = self._assignment.find(Kind.IMAGE, digest, ImageView)
@@ -520,7 +520,7 @@ class Images:
                     return False
                 if (str(coming), coming.arrived) != seen:
                     seen = str(coming), coming.arrived
-                    deadline = trio.current_time() + READER_PATIENCE
+                    deadline = trio.current_time() + READER_TIMEOUT
                 await trio.sleep(READER_PAUSE)
             else:
                 return True
@@ -550,7 +550,7 @@ class Images:
 
 #: Seconds for which a copy is asked for before it is fetched, and between two tries. A node that
 #: only restarts is back by then, and no other copy is needed.
-PATIENCE = 30.0
+TIMEOUT = 30.0
 #: Seconds after a push in which its copy is fetched at once: it has never had one.
 FRESH_SECONDS = 300.0
 
@@ -584,8 +584,8 @@ async def keep_copies(
             reasons[view.digest] = str(exc)
         except Exception as exc:
             boundary.explain(f"copy of image {view.digest}", exc)
-        due[first] = trio.current_time() + PATIENCE
+        due[first] = trio.current_time() + TIMEOUT
 
 
 def _delay(view: ImageView) -> float:
-    return 0.0 if view.is_pushed and time.time() - view.pushed_at < FRESH_SECONDS else PATIENCE
+    return 0.0 if view.is_pushed and time.time() - view.pushed_at < FRESH_SECONDS else TIMEOUT

@@ -12,9 +12,9 @@ disk, so on a worker an item with a secret is sealed to the machine instead, in 
 "machine/<kind>". On other hardware such rows stay shut, and a manager sends those items again. A
 task with a registry login also has an ordinary row without it, so that it still starts there.
 
-A file that power cuts or a worn card have damaged is put aside, and the node begins with an empty
-one: a manager tells it all of this again, and a person may be a day's drive away. If the damage
-shows while the file is in use, the new one gets all that the old one had.
+A file that power cuts or a worn interface have damaged is put aside, and the node begins with an
+empty one: a manager tells it all of this again, and a person may be a day's drive away. If the
+damage shows while the file is in use, the new one gets all that the old one had.
 """
 
 from __future__ import annotations

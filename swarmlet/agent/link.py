@@ -144,7 +144,7 @@ REPORT_INTERVAL = 0.05
 #: Reports that a node may send without that wait after a quiet time: enough for a task's start.
 REPORT_BURST = 8
 #: Seconds for the answer to a Hello, beyond its own time on a line of so many bytes a second.
-WELCOME_PATIENCE, SLOW_LINE = 15.0, 2000
+WELCOME_TIMEOUT, SLOW_LINE = 15.0, 2000
 #: Characters of a task's error that a Hello keeps, tried in turn if its reports are too large.
 ERROR_LENGTHS = (2048, 1024, 256)
 #: A session without a word from the leader for so many heartbeats is given up.
@@ -153,7 +153,7 @@ REDIRECTS_MAX = 3
 #: Seconds for a session to open, if a node leaves for good while it has none, as just after it got
 #: another role: without a farewell its tasks would be missed for half a minute. As long again
 #: for the leader to read the farewell.
-PARTING_PATIENCE = 2.0
+PARTING_TIMEOUT = 2.0
 #: And on a long line: four for a manager that redirects, four for the leader, and its majority.
 PARTING_ROUND_TRIPS = 10
 #: Probes for the leader under way at once.
@@ -272,7 +272,7 @@ class Link:
     async def farewell(self, seconds: float, round_trip: float = 0.0) -> None:
         """Close the session on purpose: back in *seconds*, or 0 for good, and none follows."""
         if not seconds:
-            with trio.move_on_after(PARTING_PATIENCE + PARTING_ROUND_TRIPS * round_trip):
+            with trio.move_on_after(PARTING_TIMEOUT + PARTING_ROUND_TRIPS * round_trip):
                 await self.wait_connected()
         self._has_parted = not seconds
         if self._stream is not None:
@@ -284,7 +284,7 @@ class Link:
         if not seconds:
             # The leader closes the session when it has read this. If we did so first, its next
             # write could fail and end the session with the farewell unread.
-            with trio.move_on_after(PARTING_PATIENCE + 2 * round_trip):
+            with trio.move_on_after(PARTING_TIMEOUT + 2 * round_trip):
                 while self.connected:
                     await self._changed.wait()
 
@@ -474,7 +474,7 @@ class Link:
     async def _greet(self, stream: FrameStream, hello: Hello) -> Welcome | Redirect:
         size = await stream.send(hello)
         # The kernel has it now, and may need long to get it across.
-        patience = WELCOME_PATIENCE + size // SLOW_LINE
+        patience = WELCOME_TIMEOUT + size // SLOW_LINE
         stream.idle_timeout = math.inf
         with trio.move_on_after(patience):
             answer = await stream.receive()

@@ -119,7 +119,7 @@ class AssignmentWriter:
 #
 # The journal may be minutes behind in that (persistence.py). By it alone a daemon that starts must
 # guess until a leader knows, and would send clients to other nodes' tasks that cannot serve them.
-# This note is in the run folder, so it costs the disk nothing.
+# This note is in the run directory, so it costs the disk nothing.
 
 
 NOTE = "unready"
@@ -127,7 +127,7 @@ NOTE = "unready"
 
 @dataclass(frozen=True, slots=True)
 class Unready:
-    boot_id: str  # not every run folder is emptied at a reboot
+    boot_id: str  # not every run directory is emptied at a reboot
     epoch: int
     endpoints: tuple[str, ...]
 

@@ -20,14 +20,14 @@ from overlay.netlink import read_addresses
 from overlay.rtnetlink import NetlinkSocket
 from overlay.sockets import read_connected, read_listeners, stop_refusing
 from overlay.topology import Protocol
-from swarmlet.agent.readyports import PATIENCE, PATIENCE_WITH_IPV6, ReadyPorts
-from swarmlet.agent.task import LocalTask, Part
+from swarmlet.agent.readyports import TIMEOUT, TIMEOUT_WITH_IPV6, ReadyPorts
+from swarmlet.agent.task import LocalSidecar, LocalTask
 from swarmlet.engine.health.checker import (
     Health,
     HealthLog,
     SavedHealth,
-    keep_standing,
-    recall_standing,
+    load_health,
+    save_health,
 )
 from swarmlet.engine.health.probes import Gate, Probes, gate_of
 from swarmlet.engine.notes import Note
@@ -76,7 +76,7 @@ def await_readiness(
     entry: LocalTask,
     template: ContainerTemplate,
     check: Healthcheck | None,
-    doors: ReadyPorts | None,
+    ready_ports: ReadyPorts | None,
 ) -> tuple[TaskState, str]:
     """Note what a container that is being started has to pass; return its state and message."""
     entry.gate, entry.health, entry.awaits = gate_of(template), HealthLog(), None
@@ -87,8 +87,10 @@ def await_readiness(
         # As Docker counts: a task with a health check runs once it has passed.
         entry.health = HealthLog(Health.STARTING)
         return TaskState.STARTING, "started, and its health check has not passed yet"
-    if doors is not None and (doors.awaited or doors.usual or doors.datagrams):
-        entry.awaits = doors
+    if ready_ports is not None and (
+        ready_ports.awaited or ready_ports.usual or ready_ports.datagrams
+    ):
+        entry.awaits = ready_ports
     return TaskState.RUNNING, "started"
 
 
@@ -100,9 +102,9 @@ def note_readiness(
     Also before a start, which may outlive this daemon: then with the *coming* state and message.
     """
     state, message = coming or (entry.reached, entry.message)
-    containers: list[LocalTask | Part] = [entry, *entry.parts.values()]
+    containers: list[LocalTask | LocalSidecar] = [entry, *entry.parts.values()]
     for one in containers:
-        standing = SavedHealth(
+        saved = SavedHealth(
             health=one.health.status,
             is_closed=one.gate.is_closed,
             has_started=one.gate.has_started,
@@ -110,8 +112,8 @@ def note_readiness(
             owes_hooks=one.owes_hooks,
         )
         if one is entry:
-            standing = replace(
-                standing,
+            saved = replace(
+                saved,
                 is_opening=entry.awaits is not None,
                 is_starting=max(entry.reached, state) < TaskState.RUNNING,
                 message=message,
@@ -119,16 +121,16 @@ def note_readiness(
                 ready_since=entry.ready_since,
             )
         noted = one.noted or (one.container, SavedHealth())
-        if one.container and (one.container, standing) != noted:
-            keep_standing(supervisor, one.container, standing)
-            one.noted = one.container, standing
+        if one.container and (one.container, saved) != noted:
+            save_health(supervisor, one.container, saved)
+            one.noted = one.container, saved
 
 
 def recall_checks(
-    supervisor: Supervisor, one: LocalTask | Part, state: ContainerState
+    supervisor: Supervisor, one: LocalTask | LocalSidecar, state: ContainerState
 ) -> SavedHealth:
     """Give *one* what an earlier daemon's checks had found of its container."""
-    found = recall_standing(supervisor, state)
+    found = load_health(supervisor, state)
     one.health, one.noted = HealthLog(found.health), (state.id, found)
     one.gate = Gate(found.is_closed, has_started=found.has_started, was_ready=found.was_ready)
     one.owes_hooks = found.owes_hooks
@@ -174,17 +176,19 @@ async def _wait_open(
     """Open the task to connections once its program listens for them."""
     pace = _Pace()
     counts_at: dict[_Port, float] = {}
-    while (doors := entry.awaits) is not None:
+    while (ready_ports := entry.awaits) is not None:
         ports, ipv6_only = await _look(container, _ports, (_NONE, _NONE))
         age = container.seconds_up
-        counts_at = {port: counts_at.get(port, age + PATIENCE_WITH_IPV6) for port in ipv6_only}
+        counts_at = {port: counts_at.get(port, age + TIMEOUT_WITH_IPV6) for port in ipv6_only}
         counted = [port for port in ports if counts_at.get(port, age) <= age]
         listening, bound = _numbers(counted, _CONNECTED), _numbers(counted, {Protocol.UDP})
-        if doors.are_open(listening, age) and doors.take_datagrams(bound, age):
+        if ready_ports.are_open(listening, age) and ready_ports.take_datagrams(bound, age):
             entry.awaits = None
-            if not doors.awaited:
+            if not ready_ports.awaited:
                 entry.listens = len(listening)  # with its readiness: the next task may start then
-            missed = doors.missed(_numbers(ports, _CONNECTED), _numbers(ipv6_only, _CONNECTED))
+            missed = ready_ports.missed(
+                _numbers(ports, _CONNECTED), _numbers(ipv6_only, _CONNECTED)
+            )
             reach(TaskState.RUNNING, f"started; {missed}" if missed else "started")
             return
         await pace.rest()
@@ -214,9 +218,9 @@ async def count_ports(
         async with turn:
             listening = None if entry.awaits else await _look(container, _listening, None)
         age = container.seconds_up
-        if listening is not None and (listening or age >= PATIENCE):
+        if listening is not None and (listening or age >= TIMEOUT):
             count = int(min(len(listening), most))
-            if age >= PATIENCE:
+            if age >= TIMEOUT:
                 if entry.listens is not None and count < entry.listens:
                     most = count
                     await trio.to_thread.run_sync(

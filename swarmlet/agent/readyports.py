@@ -23,11 +23,11 @@ from swarmlet.util.numerals import is_number
 from swarmlet.util.records import dataclass
 
 #: Seconds for which a task is kept out while nothing listens on what it is known to serve.
-PATIENCE = 30.0
+TIMEOUT = 30.0
 #: And while only some of that is listened on, or ports are only exposed.
-PATIENCE_WITH_SOME = 5.0
+TIMEOUT_WITH_SOME = 5.0
 #: Seconds that a port which takes IPv6 alone is given to take IPv4, too.
-PATIENCE_WITH_IPV6 = 2.0
+TIMEOUT_WITH_IPV6 = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,17 +46,17 @@ class ReadyPorts:
     def are_open(self, listening: Collection[int], seconds: float) -> bool:
         """Whether the task can take connections *seconds* after its start, or never will."""
         if not self.awaited:
-            patience = PATIENCE_WITH_SOME if listening else PATIENCE
+            patience = TIMEOUT_WITH_SOME if listening else TIMEOUT
             return len(listening) >= self.usual or seconds >= patience
         some = self.awaited.intersection(listening)
         if some == self.awaited or (some and not self.published):
             return True
-        return seconds >= (PATIENCE if self.published and not some else PATIENCE_WITH_SOME)
+        return seconds >= (TIMEOUT if self.published and not some else TIMEOUT_WITH_SOME)
 
     def take_datagrams(self, listening: Collection[int], seconds: float) -> bool:
         """The same, by the UDP ports that it is *listening* on."""
         is_missed = self.datagrams and self.datagrams.isdisjoint(listening)
-        return not is_missed or seconds >= PATIENCE_WITH_SOME
+        return not is_missed or seconds >= TIMEOUT_WITH_SOME
 
     def missed(self, listening: Collection[int], ipv6_only: Collection[int] = ()) -> str:
         """What was waited for in vain, in words for the user; "" if nothing."""
@@ -73,7 +73,9 @@ class ReadyPorts:
 NOT_KNOWN = ReadyPorts()
 
 
-def doors_of(published: Sequence[PortConfig], exposed: Iterable[str], usual: int = 0) -> ReadyPorts:
+def ready_ports_of(
+    published: Sequence[PortConfig], exposed: Iterable[str], usual: int = 0
+) -> ReadyPorts:
     """Return the ports to wait for; *exposed* is as images have it: "80/tcp"."""
     declared = [port.partition("/") for port in exposed]
     tcp, udp = (

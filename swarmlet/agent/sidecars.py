@@ -1,7 +1,7 @@
 """The sidecars and init containers of a task, which start before it and end after it.
 
 Those that come first are started before the task's own container. Each has to end well or, if it is
-a side car, to pass its start check. The others are started after it, because they may share its
+a sidecar, to pass its start check. The others are started after it, because they may share its
 namespaces. One that ends is started again by itself. When the task's own container has ended all of
 them are ended, and another attempt at the task makes new ones.
 
@@ -24,14 +24,14 @@ from swarmlet.agent.exited import ExitedContainers
 from swarmlet.agent.factory import ContainerFactory
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.readiness import note_readiness, recall_checks
-from swarmlet.agent.task import LocalTask, Part
+from swarmlet.agent.task import LocalSidecar, LocalTask
 from swarmlet.cluster.session import TaskAssignment
 from swarmlet.engine.executor import Executor
 from swarmlet.engine.health.checker import Health, HealthLog, is_ending
 from swarmlet.engine.health.config import as_asked
 from swarmlet.engine.health.probes import Gate, Probes, gate_of
 from swarmlet.engine.hooks import is_running, run_after_start
-from swarmlet.engine.taskids import attempt_of, companion_id
+from swarmlet.engine.taskids import attempt_of, sidecar_id
 from swarmlet.model import RestartCondition, RestartPolicy, Sidecar
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
@@ -41,7 +41,7 @@ from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
-#: How a companion that ended is started again: soon, and with longer and longer pauses.
+#: How a sidecar that ended is started again: soon, and with longer and longer pauses.
 RESTARTS = RestartPolicy(delay=1.0)
 #: Seconds after which what was wrong with it before is not shown any more.
 SETTLED_SECONDS = 10.0
@@ -53,8 +53,8 @@ class Sidecars:
     def __init__(
         self,
         executor: Executor,
-        making: ContainerFactory,
-        remains: ExitedContainers,
+        factory: ContainerFactory,
+        exited: ExitedContainers,
         boundary: Boundary,
         *,
         why: Callable[[str, BaseException], str],
@@ -62,12 +62,12 @@ class Sidecars:
     ) -> None:
         self._executor = executor
         self._supervisor = executor.supervisor
-        self._making = making
-        self._remains = remains
+        self._factory = factory
+        self._exited = exited
         self._boundary = boundary
         self._why = why
         self._tell = tell
-        self._probed = Notifier()  # the gate of some companion has changed
+        self._probed = Notifier()  # the gate of some sidecar has changed
 
     async def begin(
         self, entry: LocalTask, task: TaskAssignment, tell: Callable[[str], None]
@@ -79,43 +79,43 @@ class Sidecars:
         """
         if not self.have_begun(entry, entry.progress.attempt):
             await self.clear(entry)
-        async with trio.open_nursery() as side_cars:
-            for companion in (one for one in task.template.companions if one.init):
+        async with trio.open_nursery() as early:
+            for sidecar in (one for one in task.template.companions if one.init):
                 if self._supervisor.state_of(entry.container) is None:
                     break  # a user has removed it: this goes on when it is made again
-                tell(f"starting {companion.name}")
-                states = self._recall(entry, task, companion)
+                tell(f"starting {sidecar.name}")
+                states = self._recall(entry, task, sidecar)
                 if not states or states[-1].status is Status.CREATED:
                     with self._boundary.handling(entry.key):  # not while it is only waited for
-                        await self._start(entry, task, companion)
+                        await self._start(entry, task, sidecar)
                 elif states[-1].exit is None:
-                    await self._after_start(entry, companion)
-                if companion.is_awaited:
-                    tell(f"{companion.name} runs first")
-                    if not await self._ends_well(entry, companion):
+                    await self._after_start(entry, sidecar)
+                if sidecar.is_awaited:
+                    tell(f"{sidecar.name} runs first")
+                    if not await self._ends_well(entry, sidecar):
                         break
                 else:
-                    side_cars.start_soon(self._keep_one, entry, task, companion)
-                    await self._wait_started(entry.parts[companion.name], companion)
-            side_cars.cancel_scope.cancel()  # keep() takes them over
+                    early.start_soon(self._keep_one, entry, task, sidecar)
+                    await self._wait_started(entry.parts[sidecar.name], sidecar)
+            early.cancel_scope.cancel()  # keep() takes them over
         self.expect(entry, task)
 
-    async def _ends_well(self, entry: LocalTask, companion: Sidecar) -> bool:
-        container = entry.parts[companion.name].container
+    async def _ends_well(self, entry: LocalTask, sidecar: Sidecar) -> bool:
+        container = entry.parts[sidecar.name].container
         await self._executor.wait(container)
         ended = entry.exit_of(self._supervisor.state_of(container))
         if not ended.succeeded:
-            entry.log_tail = await self._remains.tail(container)
+            entry.log_tail = await self._exited.tail(container)
             entry.progress = replace(entry.progress, phase=Phase.EXITED, exit=ended)
             reason = ended.text.removeprefix("task: ")
-            entry.exit_code, entry.error = ended.code, f"container {companion.name}: {reason}"
+            entry.exit_code, entry.error = ended.code, f"container {sidecar.name}: {reason}"
             entry.changed_at = time.time()
             self._tell(entry)
         return ended.succeeded
 
-    async def _wait_started(self, part: Part, side_car: Sidecar) -> None:
+    async def _wait_started(self, part: LocalSidecar, sidecar: Sidecar) -> None:
         """What follows may need it, as a migration needs the proxy to its database."""
-        while as_asked(side_car.container.start_check) and not part.gate.has_started:
+        while as_asked(sidecar.container.start_check) and not part.gate.has_started:
             await self._probed.wait()
 
     def have_begun(self, entry: LocalTask, attempt: int) -> bool:
@@ -123,14 +123,14 @@ class Sidecars:
         return any(attempt_of(state.id) == attempt for state in self._of(entry))
 
     def _recall(
-        self, entry: LocalTask, task: TaskAssignment, companion: Sidecar
+        self, entry: LocalTask, task: TaskAssignment, sidecar: Sidecar
     ) -> list[ContainerState]:
-        """Return a companion's containers; take over the last if an earlier daemon made it."""
-        states = self._of(entry, companion.name)
-        if states and (part := entry.parts[companion.name]).container != states[-1].id:
+        """Return a sidecar's containers; take over the last if an earlier daemon made it."""
+        states = self._of(entry, sidecar.name)
+        if states and (part := entry.parts[sidecar.name]).container != states[-1].id:
             state = states[-1]
-            view = containers.part_of(task, companion, _users_of(state))
-            part.container, part.config = state.id, self._making.recall(view, state)
+            view = containers.part_of(task, sidecar, _users_of(state))
+            part.container, part.config = state.id, self._factory.recall(view, state)
             part.restarts = len(states) - 1
             recall_checks(self._supervisor, part, state)  # it may have ended since
             self.expect(entry, task)
@@ -145,7 +145,7 @@ class Sidecars:
             else:
                 is_due = not states or states[-1].status is Status.CREATED
             if is_due and not one.is_awaited:
-                entry.parts.setdefault(one.name, Part()).health = HealthLog(Health.STARTING)
+                entry.parts.setdefault(one.name, LocalSidecar()).health = HealthLog(Health.STARTING)
 
     async def keep(self, entry: LocalTask, task: TaskAssignment) -> None:
         """Keep those running that live beside the task's own container, until cancelled.
@@ -154,11 +154,11 @@ class Sidecars:
         """
         async with trio.open_nursery() as nursery:
             async with trio.open_nursery() as awaited:
-                for companion in task.template.companions:
-                    if not companion.is_awaited:
-                        ends = companion in task.template.awaited
+                for sidecar in task.template.companions:
+                    if not sidecar.is_awaited:
+                        ends = sidecar in task.template.awaited
                         place = awaited if ends else nursery
-                        place.start_soon(self._keep_one, entry, task, companion)
+                        place.start_soon(self._keep_one, entry, task, sidecar)
             if not self._has_ended(entry, entry.container):
                 await trio.sleep_forever()
             nursery.cancel_scope.cancel()
@@ -181,10 +181,10 @@ class Sidecars:
         return state is not None and state.exit is not None and entry.exit_of(state).succeeded
 
     async def end(self, entry: LocalTask) -> None:
-        """Stop all that run; last the side cars that came first, each after all that followed."""
-        side_cars = [one for one in _companions_of(entry) if one.init and not one.is_awaited]
-        await self._end(entry, [one for one in _companions_of(entry) if one not in side_cars])
-        for one in reversed(side_cars):
+        """Stop all that run; last the sidecars that came first, each after all that followed."""
+        early = [one for one in _sidecars_of(entry) if one.init and not one.is_awaited]
+        await self._end(entry, [one for one in _sidecars_of(entry) if one not in early])
+        for one in reversed(early):
             await self._end(entry, [one])
 
     async def end_dependent(self, entry: LocalTask, task: TaskAssignment) -> None:
@@ -202,14 +202,14 @@ class Sidecars:
                         stop = partial(self._stop, one, state)
                         nursery.start_soon(self._attempt, entry, one.name, stop)
 
-    async def _stop(self, companion: Sidecar, state: ContainerState) -> None:
-        hooks = companion.container.pre_stop
+    async def _stop(self, sidecar: Sidecar, state: ContainerState) -> None:
+        hooks = sidecar.container.pre_stop
         await self._executor.stop_after_hooks(state.id, hooks, state.spec.stop_grace)
 
     async def keep_logs(self, entry: LocalTask) -> None:
-        """The task has ended: its companions are cleared away, too."""
+        """The task has ended: its sidecars are cleared away, too."""
         for state in self._of(entry):
-            await self._remains.keep_log(entry, state.id)
+            await self._exited.keep_log(entry, state.id)
 
     async def remove_groups(self, entry: LocalTask) -> None:
         """The task has ended and keeps its files, but needs no control groups."""
@@ -221,18 +221,18 @@ class Sidecars:
         # The one that failed goes last: without it the next daemon would go on with the others.
         failed = self.failed(entry, entry.task) if entry.task else None
         for state in sorted(self._of(entry), key=lambda state: state is failed):
-            await self._remains.remove(state.id)
+            await self._exited.remove(state.id)
         entry.parts.clear()
 
     def _of(self, entry: LocalTask, name: str = "") -> list[ContainerState]:
-        """The containers of its companions, or of one of them, oldest first."""
+        """The containers of its sidecars, or of one of them, oldest first."""
         made = (id_ for key, part in entry.parts.items() if name in ("", key) for id_ in part.made)
         return [state for state in map(self._supervisor.state_of, made) if state is not None]
 
     async def _attempt(
         self, entry: LocalTask, name: str, work: Callable[[], Awaitable[object]]
     ) -> bool:
-        """Do *work* on a companion; what fails with it is shown, but does not end the task."""
+        """Do *work* on a sidecar; what fails with it is shown, but does not end the task."""
         reason = ""
         try:
             await work()
@@ -243,33 +243,33 @@ class Sidecars:
         return not reason
 
     def _complain(self, entry: LocalTask, name: str, reason: str) -> None:
-        """Say with the task what is wrong with a companion; "": nothing any more."""
+        """Say with the task what is wrong with a sidecar; "": nothing any more."""
         beginning = f"container {name}: "
         if reason or entry.error.startswith(beginning):
             entry.error = f"{beginning}{reason}" if reason else ""
             self._tell(entry)
 
-    async def _keep_one(self, entry: LocalTask, task: TaskAssignment, companion: Sidecar) -> None:
+    async def _keep_one(self, entry: LocalTask, task: TaskAssignment, sidecar: Sidecar) -> None:
         failures = 0
         # The task is not ready while one of its containers is not there.
         absent = HealthLog(Health.STARTING)
-        part = entry.parts.setdefault(companion.name, Part(health=absent))
+        part = entry.parts.setdefault(sidecar.name, LocalSidecar(health=absent))
         while True:
-            states = self._recall(entry, task, companion)
+            states = self._recall(entry, task, sidecar)
             state = states[-1] if states else None
             if state is None or state.status is Status.CREATED:
                 if await self._attempt(
-                    entry, companion.name, partial(self._start, entry, task, companion)
+                    entry, sidecar.name, partial(self._start, entry, task, sidecar)
                 ):
                     failures = 0
                     continue
                 failures += 1
             elif state.exit is None:
                 if await self._attempt(
-                    entry, companion.name, partial(self._follow, entry, companion, state)
+                    entry, sidecar.name, partial(self._follow, entry, sidecar, state)
                 ):
                     continue
-            elif not _is_started_again(task, companion, entry.exit_of(state)):
+            elif not _is_started_again(task, sidecar, entry.exit_of(state)):
                 part.health, part.gate, part.owes_hooks = HealthLog(), Gate(), False
                 self._tell(entry)
                 return
@@ -278,12 +278,12 @@ class Sidecars:
                     part.restarts = 0
                 part.health, part.gate = absent, Gate()
                 text = entry.exit_of(state).text.removeprefix("task: ") or "ended"
-                self._complain(entry, companion.name, f"{text}; it is started again")
+                self._complain(entry, sidecar.name, f"{text}; it is started again")
                 await trio.sleep(RESTARTS.delay_after(part.restarts))
                 part.restarts += 1
                 await self._forget(states[:-1])
                 if await self._attempt(
-                    entry, companion.name, partial(self._start, entry, task, companion)
+                    entry, sidecar.name, partial(self._start, entry, task, sidecar)
                 ):
                     continue
                 failures += 1
@@ -292,92 +292,92 @@ class Sidecars:
     async def _forget(self, states: Sequence[ContainerState]) -> None:
         """Remove the containers before the last one that ended, whose log tells why."""
         for state in states:
-            await self._remains.remove(state.id)
+            await self._exited.remove(state.id)
 
-    async def _start(self, entry: LocalTask, task: TaskAssignment, companion: Sidecar) -> None:
+    async def _start(self, entry: LocalTask, task: TaskAssignment, sidecar: Sidecar) -> None:
         own = self._supervisor.state_of(entry.container)
         assert own is not None, "sidecars are created after the task's own container"
-        part = entry.parts.setdefault(companion.name, Part())
-        states = self._of(entry, companion.name)
+        part = entry.parts.setdefault(sidecar.name, LocalSidecar())
+        states = self._of(entry, sidecar.name)
         # Of a job whose own container was faster there is nothing left to share but the network.
-        partner = 0 if companion.init or not own.status.running else own.pid
+        partner = 0 if sidecar.init or not own.status.running else own.pid
         is_made = states and states[-1].status is Status.CREATED
         if not is_made or part.partner != partner:
-            filled = await self._making.fill_in(task)
-            asked = next(c for c in filled.template.companions if c.name == companion.name)
+            filled = await self._factory.fill_in(task)
+            asked = next(c for c in filled.template.companions if c.name == sidecar.name)
             view = containers.part_of(filled, asked, _users_of(own))
-            image = await self._making.image_of(view, lambda _: None)
+            image = await self._factory.image_of(view, lambda _: None)
             # Of one process with its other namespaces: so they have one owner, too.
             holder = partner
             if entry.netns == "private" and own.status.alive:
                 holder = own.pid  # the network `none` has no file
             netns = f"/proc/{holder}/ns/net" if holder and entry.netns != "host" else entry.netns
-            host = await self._making.host_of(view, netns, partner)
+            host = await self._factory.host_of(view, netns, partner)
             life = int(states[-1].id.rpartition(".")[2]) + 1 if states else 0
-            container = companion_id(entry.container, companion.name, life)
+            container = sidecar_id(entry.container, sidecar.name, life)
             part.made = [*(state.id for state in states), container]
-            lender = own if companion.is_awaited else None
+            lender = own if sidecar.is_awaited else None
             try:
-                part.config = await self._making.make(container, view, image, host, lender)
+                part.config = await self._factory.make(container, view, image, host, lender)
             except RuntimeFailure, OSError:
                 if not partner or not await is_ending(self._supervisor, own.id):
                     raise
-                await self._start(entry, task, companion)  # its namespaces went meanwhile
+                await self._start(entry, task, sidecar)  # its namespaces went meanwhile
                 return
             part.container, part.partner = container, partner
-            await self._remains.note_ends(entry, container)
+            await self._exited.note_ends(entry, container)
         checked = part.config is not None and as_asked(part.config.healthcheck) is not None
-        part.gate = Gate() if companion.is_awaited else gate_of(companion.container)
-        is_awaited = checked and not companion.is_awaited and not part.gate.is_closed
+        part.gate = Gate() if sidecar.is_awaited else gate_of(sidecar.container)
+        is_awaited = checked and not sidecar.is_awaited and not part.gate.is_closed
         part.health = HealthLog(Health.STARTING if is_awaited else Health.NONE)
-        part.owes_hooks = bool(companion.container.post_start)
+        part.owes_hooks = bool(sidecar.container.post_start)
         note_readiness(self._supervisor, entry)
         try:
             await self._executor.start(part.container)
         except RuntimeFailure as failure:
             if failure.step == "execute":  # its exit code says less
-                await self._remains.blame(entry, part.container, str(failure))
+                await self._exited.blame(entry, part.container, str(failure))
             raise
         self._tell(entry)
-        await self._after_start(entry, companion)
+        await self._after_start(entry, sidecar)
 
-    async def _after_start(self, entry: LocalTask, companion: Sidecar) -> None:
-        part = entry.parts[companion.name]
+    async def _after_start(self, entry: LocalTask, sidecar: Sidecar) -> None:
+        part = entry.parts[sidecar.name]
         if not part.owes_hooks:
             return
-        hooks = companion.container.post_start
+        hooks = sidecar.container.post_start
         if fault := await run_after_start(self._supervisor, part.container, hooks):
-            await self._remains.blame(entry, part.container, fault)
+            await self._exited.blame(entry, part.container, fault)
             await self._executor.stop(part.container)
-            raise UnusableTemplate(f"container {companion.name}: {fault}")
-        if not (companion.is_awaited or is_running(self._supervisor, part.container)):
+            raise UnusableTemplate(f"container {sidecar.name}: {fault}")
+        if not (sidecar.is_awaited or is_running(self._supervisor, part.container)):
             return  # _keep_one decides whether the task is ready without it
         part.owes_hooks = False
         note_readiness(self._supervisor, entry)
         self._tell(entry)
 
-    async def _follow(self, entry: LocalTask, companion: Sidecar, state: ContainerState) -> None:
+    async def _follow(self, entry: LocalTask, sidecar: Sidecar, state: ContainerState) -> None:
         """Return when the container has ended; one that is not healthy any more is stopped."""
-        await self._after_start(entry, companion)  # if that was cut off
-        part = entry.parts[companion.name]
+        await self._after_start(entry, sidecar)  # if that was cut off
+        part = entry.parts[sidecar.name]
         check = as_asked(part.config.healthcheck) if part.config is not None else None
 
         def tell() -> None:
             self._probed.ring()
-            self._complain(entry, companion.name, part.gate.error)
+            self._complain(entry, sidecar.name, part.gate.error)
             self._tell(entry)
 
         async def look() -> None:
             probes = Probes(self._supervisor, state, part.gate, tell)
             health = partial(probes.follow_health, check, part.health, lambda _: self._tell(entry))
             if not entry.cause_of(state.id).fault:
-                said = await probes.follow(companion.container, health)
-                await self._remains.blame(entry, state.id, f"unhealthy: {said}")
-            await self._stop(companion, state)
+                said = await probes.follow(sidecar.container, health)
+                await self._exited.blame(entry, state.id, f"unhealthy: {said}")
+            await self._stop(sidecar, state)
 
         async def settle() -> None:
             await trio.sleep(SETTLED_SECONDS)
-            self._complain(entry, companion.name, part.gate.error)
+            self._complain(entry, sidecar.name, part.gate.error)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(settle)
@@ -390,15 +390,15 @@ def _users_of(state: ContainerState) -> containers.Users:
     return "host" if state.spec.namespaces.user == "host" else "private"
 
 
-def _companions_of(entry: LocalTask) -> tuple[Sidecar, ...]:
+def _sidecars_of(entry: LocalTask) -> tuple[Sidecar, ...]:
     task = entry.task or entry.gone
     assert task is not None, "an entry is made for a task"
     return task.template.companions
 
 
-def _is_started_again(task: TaskAssignment, companion: Sidecar, ended: Exit) -> bool:
-    if companion in task.template.awaited:
+def _is_started_again(task: TaskAssignment, sidecar: Sidecar, ended: Exit) -> bool:
+    if sidecar in task.template.awaited:
         return False
-    if companion.restart is RestartCondition.ON_FAILURE:
+    if sidecar.restart is RestartCondition.ON_FAILURE:
         return not ended.succeeded
-    return companion.restart is RestartCondition.ANY
+    return sidecar.restart is RestartCondition.ANY

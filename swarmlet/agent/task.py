@@ -22,8 +22,8 @@ from swarmlet.util.waiting import Notifier, wait_in_crowd
 
 
 @dataclass(slots=True)
-class Part:
-    """A companion of a task's container, as far as this host has come with it."""
+class LocalSidecar:
+    """A sidecar of a task's container, as far as this host has come with it."""
 
     container: str = ""
     made: list[str] = field(default_factory=list)  # all its containers, oldest first
@@ -70,7 +70,7 @@ class LocalTask:
     stopping: bool = False
     causes: dict[str, Cause] = field(default_factory=dict)  # by container
     is_told: bool = False  # to the managers
-    parts: dict[str, Part] = field(default_factory=dict)  # its companions, by name
+    parts: dict[str, LocalSidecar] = field(default_factory=dict)  # its sidecars, by name
     owes_hooks: bool = False  # as in Part
     noted: tuple[str, SavedHealth] | None = None  # as in Part
     gone: TaskAssignment | None = None  # what *task* was before it left the assignment
@@ -84,7 +84,7 @@ class LocalTask:
 
     @property
     def containers(self) -> list[str]:
-        """Its own, and the latest of each companion, as far as they are made."""
+        """Its own, and the latest of each sidecar, as far as they are made."""
         ids = self.container, *(part.container for part in self.parts.values())
         return [id_ for id_ in ids if id_]
 
@@ -104,7 +104,7 @@ class LocalTask:
 
     @property
     def _is_well(self) -> bool:
-        containers: list[LocalTask | Part] = [self, *self.parts.values()]
+        containers: list[LocalTask | LocalSidecar] = [self, *self.parts.values()]
         return (
             self.progress.phase is Phase.RUNNING
             and not self.stopping

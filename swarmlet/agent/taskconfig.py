@@ -70,7 +70,7 @@ class Host:
 
     node: str
     node_name: str
-    volumes: str  # folder of the named volumes
+    volumes: str  # directory of the named volumes
     netns: str  # namespace file of the task's sandbox, "host" or "private"
     resolver: str  # address that a task with a sandbox asks for names
     files: HostFiles
@@ -78,27 +78,27 @@ class Host:
     #: contents of the secrets and configs that the task has as files, by id
     payloads: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     host_gateway: str = ""  # the host's address for its containers
-    handed: HostDevices = HostDevices()
+    host_devices: HostDevices = HostDevices()
     users_refused: str = ""  # why containers here cannot have users of their own; "" if they can
     runtime: str = ""  # the program of the runtime that the task asks for
     published: tuple[PortConfig, ...] = ()  # the task's ports that clients come to
-    partner: int = 0  # a process of the task's own container, for a companion; 0: there is none yet
+    partner: int = 0  # a process of the task's own container, for a sidecar; 0: there is none yet
 
 
-def part_of(task: TaskAssignment, companion: Sidecar, users: Users) -> TaskAssignment:
-    """Return *task* as if *companion* were its own container: it is made in the same way.
+def part_of(task: TaskAssignment, sidecar: Sidecar, users: Users) -> TaskAssignment:
+    """Return *task* as if *sidecar* were its own container: it is made in the same way.
 
     *users* are those of the task's own container, whose network it joins.
     """
     template = replace(
         task.template,
-        container=replace(companion.container, userns=users),
-        limits=companion.limits,
-        reservations=companion.reservations,
+        container=replace(sidecar.container, userns=users),
+        limits=sidecar.limits,
+        reservations=sidecar.reservations,
         companions=(),
     )
-    auth = login_for(companion.container.image, task.registry_auth, task.template.container.image)
-    return replace(task, template=template, part=companion.name, registry_auth=auth)
+    auth = login_for(sidecar.container.image, task.registry_auth, task.template.container.image)
+    return replace(task, template=template, part=sidecar.name, registry_auth=auth)
 
 
 def configure(task: TaskAssignment, image: ImageConfig, host: Host) -> ContainerConfig:
@@ -169,14 +169,14 @@ def build(
             host_gateway=host.host_gateway,
             mounts=(
                 *(building.mount_of(point, host.volumes) for point in config.mounts),
-                *host.handed.mounts,
+                *host.host_devices.mounts,
             ),
             files=tuple(_files(template.container, host)),
-            annotations=_labels(task) | _devices(host.handed),
+            annotations=_labels(task) | _devices(host.host_devices),
             container_id=id_,
             runtime=host.runtime,
             published=host.published,
-            devices=host.handed.devices,
+            devices=host.host_devices.devices,
             ipc=f"/proc/{host.partner}/ns/ipc" if "ipc" in partners else own.ipc or "private",
             shm_of=f"/proc/{host.partner}/ns/mnt" if "ipc" in partners else "",
             pid=f"/proc/{host.partner}/ns/pid" if "pid" in partners else own.pid or "private",
@@ -185,8 +185,8 @@ def build(
     )
 
 
-def _devices(handed: HostDevices) -> dict[str, str]:
-    return {DEVICES: ",".join(handed.own)} if handed.own else {}
+def _devices(host_devices: HostDevices) -> dict[str, str]:
+    return {DEVICES: ",".join(host_devices.own)} if host_devices.own else {}
 
 
 def _device(text: str) -> DeviceRequest:
@@ -289,7 +289,7 @@ def mounts_of(task: TaskAssignment, host: Host) -> tuple[runtime.Mount, ...]:
 
 def points_of(task: TaskAssignment) -> list[MountPoint]:
     """Return the mounts that the task's containers ask for. Raises UnusableTemplate."""
-    parts = [part_of(task, companion, "host") for companion in task.template.companions]
+    parts = [part_of(task, sidecar, "host") for sidecar in task.template.companions]
     return [point for part in (task, *parts) for point in _mount_points(part)]
 
 

@@ -40,7 +40,8 @@ from swarmlet.runtime.idranges import mount_refusal
 from swarmlet.runtime.state import ContainerState
 from swarmlet.util.unusable import UnusableTemplate
 
-#: An empty folder beside the volumes, to look at an image in. No volume's name begins with a dot.
+#: An empty directory beside the volumes, to look at an image in. No volume's name begins with a
+#: dot.
 VIEW_FOLDER = ".view"
 
 
@@ -131,7 +132,7 @@ def _sources(
             name = Path(mount.source).parent.name
             own = read_options(wish.driver_options) or volumes.file_system(name)
             if own is None:
-                continue  # a folder, on the file system of the layers
+                continue  # a directory, on the file system of the layers
             source, fstype = own.device, own.type
         found.append((source, fstype))
     return found

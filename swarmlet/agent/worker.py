@@ -51,7 +51,7 @@ from swarmlet.agent.readiness import (
 )
 from swarmlet.agent.readyports import NOT_KNOWN
 from swarmlet.agent.sidecars import Sidecars
-from swarmlet.agent.task import LocalTask, Part, newer
+from swarmlet.agent.task import LocalSidecar, LocalTask, newer
 from swarmlet.agent.templates import Place
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ItemKey, Kind, ServiceView, TaskAssignment
@@ -62,7 +62,7 @@ from swarmlet.engine.hooks import is_running, is_signalled, run_after_start
 from swarmlet.engine.notes import NO_CAUSE, WITH_HOST
 from swarmlet.engine.overrides import Overrides
 from swarmlet.engine.spec import limits_of
-from swarmlet.engine.taskids import attempt_of, companion_of, container_id
+from swarmlet.engine.taskids import attempt_of, container_id, sidecar_of
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.errors import ImageError
@@ -94,9 +94,9 @@ class Adoption:
     supervisor: Supervisor
     network: HostNetwork
     volumes: Volumes
-    making: ContainerFactory
-    remains: ExitedContainers
-    companions: Sidecars
+    factory: ContainerFactory
+    exited: ExitedContainers
+    sidecars: Sidecars
     why: Callable[[str, BaseException], str]
     note_exit: Callable[[LocalTask, str], Awaitable[None]]
 
@@ -115,7 +115,7 @@ class Adoption:
                 reason = self.why(f"task/{task_id}", failures)
                 logger.warning("containers not taken over task=%s reason=%s", task_id, reason)
             for state in states:
-                await self.remains.remove(state.id)
+                await self.exited.remove(state.id)
             if assignment.find(Kind.TASK, task_id, TaskAssignment) is None:
                 await taskvolumes.clear_volumes(self.volumes, task_id)
 
@@ -124,34 +124,34 @@ class Adoption:
     ) -> None:
         """Fill *entry* in by its containers, which are sorted by attempt."""
         for state in sorted(states, key=lambda state: state.created_at):
-            self.remains.recall_cause(entry, state.id)
-            if name := companion_of(state.id):
-                part = entry.parts.setdefault(name, Part())
+            self.exited.recall_cause(entry, state.id)
+            if name := sidecar_of(state.id):
+                part = entry.parts.setdefault(name, LocalSidecar())
                 part.made.append(state.id)
                 recall_checks(self.supervisor, part, state)
-        own = [state for state in states if not companion_of(state.id)]
+        own = [state for state in states if not sidecar_of(state.id)]
         running = [state for state in states if state.status.running]
         if own and _is_lost_unstarted(entry, own[-1]):
             states = [state for state in states if state is not own[-1]]
-            await self.remains.remove(own.pop().id)
-        self.remains.recall_ends(entry, states)
+            await self.exited.remove(own.pop().id)
+        self.exited.recall_ends(entry, states)
         attempt = attempt_of(states[-1].id) if states else 0
         if own and attempt_of(own[-1].id) == attempt:
-            await self.remains.find_again(entry, own[:-1])
+            await self.exited.find_again(entry, own[:-1])
             await self._take_over(entry, task, own[-1])
             return
         # An own container that never ran does not outlast its zygote, nor a failure of one that
         # comes first.
-        await self.remains.find_again(entry, own)
+        await self.exited.find_again(entry, own)
         entry.progress = Progress(attempt=attempt, recent=_restarts_of(entry))
-        failed = self.companions.failed(entry, task)
+        failed = self.sidecars.failed(entry, task)
         if failed is not None and not entry.exit_of(failed).lost:
             entry.reached = TaskState.STARTING
             # It is gone, but names the attempt's end.
             entry.container = container_id(entry.id, attempt)
             await self.note_exit(entry, failed.id)
         elif not running:
-            await self.companions.clear(entry)  # after a reboot all begin again
+            await self.sidecars.clear(entry)  # after a reboot all begin again
         if running:
             self._keep_network(entry, task, running[0])
 
@@ -161,12 +161,12 @@ class Adoption:
         attempt = attempt_of(state.id)
         phase, last = _how_far(
             state,
-            self.companions.failed(entry, task),
+            self.sidecars.failed(entry, task),
             exit_of=entry.exit_of,
-            others_began=self.companions.have_begun(entry, attempt),
-            others_go_on=self.companions.go_on(entry, task, state.id),
+            others_began=self.sidecars.have_begun(entry, attempt),
+            others_go_on=self.sidecars.go_on(entry, task, state.id),
         )
-        entry.container, entry.config = state.id, self.making.recall(task, state)
+        entry.container, entry.config = state.id, self.factory.recall(task, state)
         if phase is Phase.NEW or any(end.container == state.id for end in entry.ends):
             await self._begin_again(entry, state)
             return
@@ -188,7 +188,7 @@ class Adoption:
 
     def _run_on(self, entry: LocalTask, task: TaskAssignment, state: ContainerState) -> None:
         found = recall_checks(self.supervisor, entry, state)
-        self.companions.expect(entry, task)
+        self.sidecars.expect(entry, task)
         entry.awaits = NOT_KNOWN if found.is_opening else None
         entry.reached = TaskState.STARTING if found.is_starting else TaskState.RUNNING
         entry.message, entry.held, entry.ready_since = found.message, found.held, found.ready_since
@@ -196,13 +196,13 @@ class Adoption:
 
     async def _begin_again(self, entry: LocalTask, state: ContainerState) -> None:
         if state.exit is None:
-            await self.remains.forget(entry)
+            await self.exited.forget(entry)
         else:
-            entry.log_tail = await self.remains.tail(state.id)
-            await self.remains.lay_aside(entry, entry.exit_of(state))
+            entry.log_tail = await self.exited.tail(state.id)
+            await self.exited.retire(entry, entry.exit_of(state))
             entry.log_tail = ()
             if entry.parts:  # once they are cleared away, only this tells that the attempt is over
-                await self.remains.note_ends(entry, state.id)
+                await self.exited.note_ends(entry, state.id)
         entry.progress = Progress(attempt=attempt_of(state.id) + 1)
 
     def _keep_network(self, entry: LocalTask, task: TaskAssignment, state: ContainerState) -> None:
@@ -340,9 +340,9 @@ class TaskStopper:
     """*tell* is the worker's."""
 
     executor: Executor
-    companions: Sidecars
-    endings: StopQueue
-    remains: ExitedContainers
+    sidecars: Sidecars
+    stop_queue: StopQueue
+    exited: ExitedContainers
     tell: Callable[[LocalTask], None]
 
     async def drain(
@@ -367,7 +367,7 @@ class TaskStopper:
         ]
 
     async def stop(self, entry: LocalTask, task: TaskAssignment) -> None:
-        """End the task's own container, after the companions that would die with it."""
+        """End the task's own container, after the sidecars that would die with it."""
         own = task.template.container
 
         async def stop() -> None:
@@ -376,8 +376,8 @@ class TaskStopper:
             except* NoSuchContainer:
                 logger.warning("container vanished id=%s", entry.container)
 
-        await self.companions.end_dependent(entry, task)
-        await self.endings.stop(task.service, stop)
+        await self.sidecars.end_dependent(entry, task)
+        await self.stop_queue.stop(task.service, stop)
 
     async def halt(
         self, entry: LocalTask, task: TaskAssignment, service: ServiceView | None
@@ -396,13 +396,13 @@ class TaskStopper:
                 await self.drain(entry, task, service, was_ready=False)
         for state in filter(None, map(self.executor.supervisor.state_of, entry.containers)):
             if state.status.alive and entry.cause_of(state.id) == NO_CAUSE:
-                await self.remains.note_cause(entry, state.id, WITH_HOST)
+                await self.exited.note_cause(entry, state.id, WITH_HOST)
         if is_running(self.executor.supervisor, entry.container):
             await self.stop(entry, task)
-        await self.companions.end(entry)
+        await self.sidecars.end(entry)
 
 
-# Watching a task that runs: its container's end, its checks, and its companions.
+# Watching a task that runs: its container's end, its checks, and its sidecars.
 
 
 #: Seconds until checks begin again after a fault of ours.
@@ -414,8 +414,8 @@ class TaskWatcher:
     """*why*, *tell* and *reach* are the worker's."""
 
     executor: Executor
-    making: ContainerFactory
-    companions: Sidecars
+    factory: ContainerFactory
+    sidecars: Sidecars
     why: Callable[[str, BaseException], str]
     tell: Callable[[LocalTask], None]
     reach: Callable[[LocalTask, TaskState, str], None]
@@ -431,7 +431,7 @@ class TaskWatcher:
             except NoSuchContainer:
                 logger.warning("container vanished id=%s", entry.container)
             checking.cancel()
-            if self.companions.go_on(entry, task, entry.container):
+            if self.sidecars.go_on(entry, task, entry.container):
                 await trio.sleep_forever()  # one may be in the middle of its start or its hook
 
         async def check() -> None:
@@ -442,10 +442,10 @@ class TaskWatcher:
             await trio.sleep_forever()
 
         waits: list[Callable[[], Awaitable[object]]] = [partial(entry.wait_news, rung)]
-        if not self.companions.go_on(entry, task, entry.container):
+        if not self.sidecars.go_on(entry, task, entry.container):
             waits += [follow, check]
         if task.template.companions:
-            waits.append(partial(self.companions.keep, entry, task))
+            waits.append(partial(self.sidecars.keep, entry, task))
         await wait_any(waits)
         return reason
 
@@ -460,17 +460,17 @@ class TaskWatcher:
             await trio.sleep(CHECK_AGAIN)
 
     async def _check(self, entry: LocalTask, task: TaskAssignment) -> str:
-        image = entry.image or await self.making.recall_image(task)
+        image = entry.image or await self.factory.recall_image(task)
         entry.image = image if image.digest else None
         own, reach = task.template.container, partial(self.reach, entry)
         health = containers.healthcheck_of(own, image.config)
-        doors = self.making.doors_of(task, image)
-        if entry.awaits is NOT_KNOWN and doors is not None:
-            entry.awaits = doors
+        ready_ports = self.factory.ready_ports_of(task, image)
+        if entry.awaits is NOT_KNOWN and ready_ports is not None:
+            entry.awaits = ready_ports
         async with trio.open_nursery() as nursery:
-            if health is None and doors is not None and not doors.awaited:
+            if health is None and ready_ports is not None and not ready_ports.awaited:
                 count = partial(count_ports, self.executor.supervisor, entry, self.tell)
-                nursery.start_soon(count, self.counting, doors.usual)
+                nursery.start_soon(count, self.counting, ready_ports.usual)
             reason = await follow_readiness(self.executor.supervisor, entry, own, health, reach)
             nursery.cancel_scope.cancel()
         return reason
@@ -480,7 +480,7 @@ class TaskWatcher:
 #: again while no manager can be asked for another place.
 RETRY_ALONE = 10.0
 #: Seconds that a limited restart waits for a leader, which alone knows how many are left.
-LEADER_PATIENCE = 10.0
+LEADER_TIMEOUT = 10.0
 
 #: Seconds until what failed on a container that runs on is tried again.
 LOOK_AGAIN = 10.0
@@ -502,10 +502,10 @@ class Worker:
         connected: Callable[[], bool],
         report: Callable[[TaskId, Observation], None],
         boundary: Boundary,
-        amendments: Overrides | None = None,
+        overrides: Overrides | None = None,
         wait_connected: Callable[[], Awaitable[None]],
     ) -> None:
-        self._amendments = amendments
+        self._overrides = overrides
         self._executor = executor
         self._supervisor = executor.supervisor
         self._network = network
@@ -514,16 +514,16 @@ class Worker:
         self._connected, self._wait_connected = connected, wait_connected
         self._report = report
         self._boundary = boundary
-        is_removed = amendments.is_removed if amendments else lambda _: False
-        self._remains = ExitedContainers(executor, self._why, is_removed)
-        self._making = ContainerFactory(executor, images, place, network, lambda: self._assignment)
-        self._companions = Sidecars(
-            executor, self._making, self._remains, boundary, why=self._why, tell=self._tell
+        is_removed = overrides.is_removed if overrides else lambda _: False
+        self._exited = ExitedContainers(executor, self._why, is_removed)
+        self._factory = ContainerFactory(executor, images, place, network, lambda: self._assignment)
+        self._sidecars = Sidecars(
+            executor, self._factory, self._exited, boundary, why=self._why, tell=self._tell
         )
         self._watching = TaskWatcher(
             executor=executor,
-            making=self._making,
-            companions=self._companions,
+            factory=self._factory,
+            sidecars=self._sidecars,
             why=self._why,
             tell=self._tell,
             reach=self._reach,
@@ -532,12 +532,12 @@ class Worker:
         self._cleared = Notifier()
         self._assigned = Notifier()
         self._ended = Notifier()
-        self._endings = StopQueue(network)
+        self._stop_queue = StopQueue(network)
         self._stopping = TaskStopper(
             executor=executor,
-            companions=self._companions,
-            endings=self._endings,
-            remains=self._remains,
+            sidecars=self._sidecars,
+            stop_queue=self._stop_queue,
+            exited=self._exited,
             tell=self._tell,
         )
         self._assignment = Assignment()
@@ -561,9 +561,9 @@ class Worker:
             supervisor=self._supervisor,
             network=self._network,
             volumes=self._volumes,
-            making=self._making,
-            remains=self._remains,
-            companions=self._companions,
+            factory=self._factory,
+            exited=self._exited,
+            sidecars=self._sidecars,
             why=self._why,
             note_exit=self._take_exit,
         )
@@ -575,7 +575,7 @@ class Worker:
             self._nursery = nursery
             for entry in self._entries.values():
                 nursery.start_soon(self._run_task, entry)
-            nursery.start_soon(self._boundary.keep_up, self._remains.files.run)
+            nursery.start_soon(self._boundary.keep_up, self._exited.files.run)
             task_status.started()
             while True:
                 try:
@@ -667,17 +667,17 @@ class Worker:
 
     async def _look(self, entry: LocalTask) -> None:
         """Do what is next for the task."""
-        await self._making.pass_volumes_to_replica(entry)
-        await self._making.claim_volumes(entry)
+        await self._factory.pass_volumes_to_replica(entry)
+        await self._factory.claim_volumes(entry)
         if not entry.is_told:
             self._tell(entry)
         if entry.progress.phase is Phase.EXITED and entry.parts:
-            await self._companions.end(entry)
+            await self._sidecars.end(entry)
         rung, task = entry.bell.rung, entry.task
         if task is None:
             await self._clear(entry)
             return
-        await self._remains.remove_unwanted(entry, task.desired)
+        await self._exited.remove_unwanted(entry, task.desired)
         if task.log_only and entry.progress.phase is Phase.ENDED:
             if entry.has_files:
                 await self._keep_logs(entry, task.service)
@@ -728,19 +728,19 @@ class Worker:
         await self._update_limits(entry, task)
         unhealthy = await self._watching.run(entry, task, rung)
         if unhealthy and entry.task is not None and entry.task.desired <= Desired.RUNNING:
-            await self._remains.blame(entry, entry.container, f"unhealthy container ({unhealthy})")
+            await self._exited.blame(entry, entry.container, f"unhealthy container ({unhealthy})")
             logger.info("container unhealthy id=%s check=%r", entry.container, unhealthy)
             return
         state = self._supervisor.state_of(entry.container)
         has_ended = state is None or state.status is Status.EXITED
-        if has_ended and not self._companions.go_on(entry, task, entry.container):
-            failed = self._companions.failed(entry, task)
+        if has_ended and not self._sidecars.go_on(entry, task, entry.container):
+            failed = self._sidecars.failed(entry, task)
             await self._note_exit(entry, failed.id if failed else entry.container)
 
     async def _update_limits(self, entry: LocalTask, task: TaskAssignment) -> None:
         """Give the container the limits of its service, or those that a user has given it."""
         of_service = limits_of(task.template)
-        by_hand = self._amendments.limits_of(task.id, of_service) if self._amendments else None
+        by_hand = self._overrides.limits_of(task.id, of_service) if self._overrides else None
         if (wanted := by_hand or of_service) == entry.refused:
             return
         try:
@@ -767,7 +767,7 @@ class Worker:
                 await self._stop(entry, task)
             case Restart(at, attempt):
                 if task.template.restart.max_attempts and not self._connected():
-                    with trio.move_on_after(LEADER_PATIENCE):
+                    with trio.move_on_after(LEADER_TIMEOUT):
                         await self._wait_connected()
                     if self._connected():
                         return
@@ -785,15 +785,15 @@ class Worker:
         return not cut_off
 
     async def _prepare(self, entry: LocalTask, task: TaskAssignment) -> None:
-        task = await self._making.fill_in(task)
+        task = await self._factory.fill_in(task)
         self._reach(entry, TaskState.PREPARING, "preparing")
         tell = partial(self._reach, entry, TaskState.PREPARING)
-        entry.image = await self._making.image_of(task, tell)
+        entry.image = await self._factory.image_of(task, tell)
         await self._wait_for_secrets(task, tell)
         await taskvolumes.wait_for_mounts(task, self._volumes, tell)
-        host = await self._making.host_of(task, "private")
-        await self._making.announce(task, entry.image)
-        entry.netns = await self._making.attach(task, host)
+        host = await self._factory.host_of(task, "private")
+        await self._factory.announce(task, entry.image)
+        entry.netns = await self._factory.attach(task, host)
         entry.progress = replace(entry.progress, phase=Phase.PREPARED)
 
     async def _wait_for_secrets(self, task: TaskAssignment, tell: Callable[[str], None]) -> None:
@@ -811,23 +811,23 @@ class Worker:
             return  # it is to stop
         assert entry.image is not None
         image, container = entry.image, container_id(task.id, entry.progress.attempt)
-        task = await self._making.fill_in(task)
+        task = await self._factory.fill_in(task)
         if task.keeps_volumes and (image.config.volumes or entry.data or task.template.companions):
             for other in self._others_of_replica(task):  # before this one makes empty volumes
-                await self._making.pass_volumes_to_replica(other)
+                await self._factory.pass_volumes_to_replica(other)
 
         async def make() -> None:
             if entry.progress.attempt:  # a server may have gone since it was prepared
                 tell = partial(self._reach, entry, TaskState.PREPARING)
                 await taskvolumes.wait_for_mounts(task, self._volumes, tell)
-            host = await self._making.host_of(task, entry.netns)
-            entry.config = await self._making.make(container, task, image, host)
+            host = await self._factory.host_of(task, entry.netns)
+            entry.config = await self._factory.make(container, task, image, host)
             entry.container = container
 
-        await self._interruptible(entry, partial(self._making.in_turn, task, make))
+        await self._interruptible(entry, partial(self._factory.in_turn, task, make))
         if entry.container != container:
             return
-        await self._remains.note_ends(entry, container)
+        await self._exited.note_ends(entry, container)
         entry.progress = replace(entry.progress, phase=Phase.CREATED)
         self._reach(entry, TaskState.READY, "prepared")
 
@@ -838,12 +838,12 @@ class Worker:
         self._reach(entry, TaskState.STARTING, "starting")
         if task.template.companions:
             tell = partial(self._reach, entry, TaskState.STARTING)
-            begin = partial(self._companions.begin, entry, task, tell)
+            begin = partial(self._sidecars.begin, entry, task, tell)
             if not await self._interruptible(entry, begin) or entry.progress.exit is not None:
                 return False
         state = self._supervisor.state_of(entry.container)
         if state is None or entry.exit_of(state).lost:  # it went with its zygote, or was removed
-            await self._remains.forget(entry)
+            await self._exited.forget(entry)
             entry.progress = replace(entry.progress, phase=Phase.PREPARED)
             return False
         return True
@@ -867,11 +867,11 @@ class Worker:
             await self._ended.wait()
 
     async def _start(self, entry: LocalTask, task: TaskAssignment) -> None:
-        entry.image = entry.image or await self._making.image_of(task, lambda _: None)
-        await self._making.announce(task, entry.image)
+        entry.image = entry.image or await self._factory.image_of(task, lambda _: None)
+        await self._factory.announce(task, entry.image)
         checked = containers.healthcheck_of(task.template.container, entry.image.config)
-        doors = self._making.doors_of(task, entry.image)
-        reached = await_readiness(entry, task.template.container, checked, doors)
+        ready_ports = self._factory.ready_ports_of(task, entry.image)
+        reached = await_readiness(entry, task.template.container, checked, ready_ports)
         note_readiness(self._supervisor, entry, reached)
         entry.pid = (await self._executor.start(entry.container)).pid
         entry.error, entry.exit_code, entry.log_tail = "", None, ()
@@ -882,7 +882,7 @@ class Worker:
         """Run what the service wants run; if that fails, so does the container."""
         hooks = task.template.container.post_start
         if fault := await run_after_start(self._supervisor, entry.container, hooks):
-            await self._remains.blame(entry, entry.container, fault)
+            await self._exited.blame(entry, entry.container, fault)
         if is_running(self._supervisor, entry.container):  # else it would count as ready
             entry.owes_hooks = False
             self._tell(entry)
@@ -892,7 +892,7 @@ class Worker:
         self._tell(entry)
         await self._stopping.drain(entry, task, self._service_of(task), was_ready=was_ready)
         await self._stopping.stop(entry, task)
-        await self._endings.note(task.service, partial(self._note_exit, entry, entry.container))
+        await self._stop_queue.note(task.service, partial(self._note_exit, entry, entry.container))
 
     def _service_of(self, task: TaskAssignment) -> ServiceView | None:
         return self._assignment.find(Kind.SERVICE, task.service, ServiceView)
@@ -900,7 +900,7 @@ class Worker:
     async def _restart(self, entry: LocalTask, at: float, attempt: int) -> None:
         if entry.container:
             assert entry.progress.exit is not None, "an exited container has an exit"
-            await self._remains.lay_aside(entry, entry.progress.exit)
+            await self._exited.retire(entry, entry.progress.exit)
         if entry.task is None or entry.task.desired > Desired.RUNNING or self._halted is not None:
             return
         entry.restarts_at = at
@@ -916,7 +916,7 @@ class Worker:
         logger.info("task started again id=%s attempt=%d", entry.id, attempt)
 
     async def _finish(self, entry: LocalTask, state: TaskState, error: str) -> None:
-        await self._companions.end(entry)  # before the report, upon which a successor starts
+        await self._sidecars.end(entry)  # before the report, upon which a successor starts
         # Not by *state*: the next daemon is told to shut down a task that has completed.
         task, exited = entry.task, entry.progress.exit
         is_well = exited is not None and exited.succeeded and not entry.stopping
@@ -935,24 +935,24 @@ class Worker:
 
         service = entry.task.service if entry.task else ""
         if state in (TaskState.COMPLETE, TaskState.SHUTDOWN):  # a failed one is replaced at once
-            await self._endings.deliver(service, entry.netns)
-        await self._endings.part(service, entry.id, report)
+            await self._stop_queue.deliver(service, entry.netns)
+        await self._stop_queue.part(service, entry.id, report)
         if entry.container and not entry.has_files:
             await self._keep_logs(entry, service)
         elif entry.container:
             await self._supervisor.table.remove_groups(entry.container)
-            await self._companions.remove_groups(entry)
+            await self._sidecars.remove_groups(entry)
         logger.info("task ended id=%s state=%s error=%s", entry.id, state.name, entry.error)
 
     async def _keep_logs(self, entry: LocalTask, service: str) -> None:
         entry.has_files = False
-        await self._endings.tidy(service, partial(self._remains.keep_log, entry, entry.container))
-        await self._companions.keep_logs(entry)
+        await self._stop_queue.tidy(service, partial(self._exited.keep_log, entry, entry.container))
+        await self._sidecars.keep_logs(entry)
 
     async def _note_exit(self, entry: LocalTask, container: str) -> None:
         """The container ended under this daemon, which alone knows whether a user did that."""
         if (cause := entry.cause_of(container)).by_hand:
-            await self._remains.note_cause(entry, container, cause)
+            await self._exited.note_cause(entry, container, cause)
         await self._take_exit(entry, container)
 
     async def _take_exit(self, entry: LocalTask, container: str) -> None:
@@ -961,9 +961,9 @@ class Worker:
         entry.progress = replace(entry.progress, phase=Phase.EXITED, exit=exited)
         entry.exit_code, entry.pid = exited.code, 0
         self._network.retract(entry.id)
-        name, text = companion_of(container), "" if entry.stopping else exited.text
+        name, text = sidecar_of(container), "" if entry.stopping else exited.text
         entry.error = f"container {name}: {text.removeprefix('task: ')}" if name and text else text
-        entry.log_tail = await self._remains.tail(container)
+        entry.log_tail = await self._exited.tail(container)
         entry.changed_at = time.time()
         self._tell(entry)
 
@@ -971,7 +971,7 @@ class Worker:
         """An operation failed: give the task back with the reason, or try again alone."""
         entry.interrupt = None
         if isinstance(failure, RuntimeFailure) and entry.progress.phase is Phase.CREATED:
-            entry.log_tail = await self._remains.tail(entry.container)
+            entry.log_tail = await self._exited.tail(entry.container)
             if failure.step == "execute":
                 _, entry.exit_code = command_failure(failure)
         entry.error = reason
@@ -989,7 +989,7 @@ class Worker:
         self._network.retract(entry.id)
         if not self._connected() and not stopped:
             self._tell(entry)
-            await self._remains.forget(entry)
+            await self._exited.forget(entry)
             with trio.move_on_after(RETRY_ALONE):
                 await entry.bell.wait()
             attempt = entry.progress.attempt + 1
@@ -1007,20 +1007,20 @@ class Worker:
         if entry.progress.phase is Phase.RUNNING and task is not None:
             await trio.sleep(DRAIN_SECONDS)
             if self._is_leaving:  # if the daemon ends now, the next one has the task still
-                await self._remains.blame(entry, entry.container, "its node began to leave")
+                await self._exited.blame(entry, entry.container, "its node began to leave")
             try:
                 await self._stopping.stop(entry, task)
             except* Exception as failures:
                 reason = self._why(entry.key, failures)
                 logger.warning("container not stopped id=%s reason=%s", entry.container, reason)
-        await self._companions.end(entry)
-        await self._companions.clear(entry)
+        await self._sidecars.end(entry)
+        await self._sidecars.clear(entry)
         if entry.container:
             remove = partial(self._executor.remove, entry.container)
-            await self._endings.tidy("", remove)
+            await self._stop_queue.tidy("", remove)
             entry.container = ""
         for end in entry.ends:
-            await self._remains.remove(end.container)
+            await self._exited.remove(end.container)
         self._network.detach(entry.id)
         await taskvolumes.clear_volumes(self._volumes, entry.id)
         self._entries.pop(entry.id, None)

@@ -183,7 +183,7 @@ class Daemon:
             listening = lasting_listener(self.settings.socket_path, self.supervisor.table.deposit)
             listener = await stack.enter_async_context(listening)
             await foundation.start(self.network.run)
-            renamed = self.standalone.amendments.name_of
+            renamed = self.standalone.overrides.name_of
             of_tasks = TaskEvents(
                 self.events, self.supervisor, self._describe, self.boundary, renamed
             )
@@ -279,7 +279,7 @@ class Daemon:
                 images=self.images,
                 supervisor=self.supervisor,
                 executor=self.standalone.executor,
-                amendments=self.standalone.amendments,
+                overrides=self.standalone.overrides,
                 network=self.network,
                 respond=self._respond,
                 nursery=self._nursery,

@@ -69,7 +69,7 @@ async def stop_standalone(engine: Engine) -> None:
             lambda: container.runs or container.stage not in (Stage.RUNNING, Stage.REMOVING)
         )
 
-    engine.loops.is_halted = True
+    engine.monitor.is_halted = True
     async with trio.open_nursery() as nursery:
         for container in engine.table.values():
             if container.stage in (Stage.STARTING, Stage.RUNNING):

@@ -109,7 +109,7 @@ class MembershipController:
         images: ImageStore,
         supervisor: Supervisor,
         executor: Executor,
-        amendments: Overrides,
+        overrides: Overrides,
         network: HostNetwork,
         respond: Respond,
         nursery: trio.Nursery,
@@ -121,7 +121,7 @@ class MembershipController:
         self._images = images
         self._supervisor = supervisor
         self._executor = executor
-        self._amendments = amendments
+        self._overrides = overrides
         self._network = network
         self._respond = respond
         self._nursery = nursery
@@ -192,7 +192,7 @@ class MembershipController:
             supervisor=self._supervisor,
             images=self._images,
             executor=self._executor,
-            amendments=self._amendments,
+            overrides=self._overrides,
             network=self._network,
             boundary=self._boundary,
             respond=self._respond,

@@ -20,7 +20,7 @@ from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Notifier
 
 #: Seconds that a stop waits for a start, before it ends that start.
-START_PATIENCE = 5.0
+START_TIMEOUT = 5.0
 
 
 class Phase(enum.StrEnum):
@@ -238,7 +238,7 @@ class Container:
 
     async def wait_for_start(self) -> None:
         """Return once it is not being started. Raises Conflict: a server may keep it for ever."""
-        with trio.move_on_after(START_PATIENCE):
+        with trio.move_on_after(START_TIMEOUT):
             while self.is_starting:
                 await self.bell.wait_beyond(self.bell.rung)
             return
@@ -286,7 +286,7 @@ class Container:
     @contextmanager
     def stopping(self) -> Iterator[None]:
         """Within the block a stop waits for the lock, which starts may have before it."""
-        deadline = trio.current_time() + START_PATIENCE
+        deadline = trio.current_time() + START_TIMEOUT
         self._stops.append(deadline)
         self._limit_preparation()
         try:

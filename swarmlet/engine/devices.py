@@ -23,11 +23,11 @@ from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import DEVICES
 from swarmlet.util.records import dataclass
 
-#: Nodes of a device folder, or of the host's /dev for a privileged container.
+#: Nodes of a device directory, or of the host's /dev for a privileged container.
 DEVICES_MAX = 4096
 #: No other device can take their place: the runtime itself uses them.
 RUNTIME_DEVICES = ("/dev/null", "/dev/ptmx")
-#: Where programs look for libraries besides the usual folders.
+#: Where programs look for libraries besides the usual directories.
 LIBRARIES = "LD_LIBRARY_PATH"
 
 
@@ -55,7 +55,7 @@ def device_paths(config: ContainerConfig) -> list[str]:
     return [*nodes, *(limit.path for limit in config.limits.io)]
 
 
-def handed_to(
+def resolve_devices(
     config: ContainerConfig,
     taken: Collection[str] = (),
     lent: Collection[str] = (),

@@ -65,10 +65,10 @@ lazy from swarmlet.engine.files.commit import commit
 
 logger = logging.getLogger(__name__)
 
-#: Containers at once; each has a loop and a folder.
+#: Containers at once; each has a loop and a directory.
 CONTAINERS_MAX = 10_000
 #: Seconds that a forced removal waits for a killed process, which may hang in the kernel.
-KILL_PATIENCE = 10.0
+KILL_TIMEOUT = 10.0
 #: Signals after which no restart follows, for a container that names no stop signal.
 ENDING = {"SIGKILL", "SIGTERM", "SIGINT", "SIGQUIT"}
 
@@ -77,17 +77,17 @@ class Engine(EngineState):
     """Operations on the containers of the table. load() first, then run()."""
 
     @cached_property
-    def loops(self) -> Monitor:
+    def monitor(self) -> Monitor:
         return Monitor(self)
 
     async def load(self) -> None:
         """Take over what an earlier daemon left. Before the network is opened."""
         await trio.to_thread.run_sync(self.spares.refill)
-        await self.loops.load()
+        await self.monitor.load()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Live with every container until cancelled, which leaves them running."""
-        await self.loops.run(task_status=task_status)
+        await self.monitor.run(task_status=task_status)
 
     # Creating.
 
@@ -149,7 +149,7 @@ class Engine(EngineState):
             raise
         finally:
             container.lock.release()
-        self.loops.follow(container)
+        self.monitor.follow(container)
         logger.info("local container created id=%s name=%s", record.id, record.name)
         self.tell(container, "create")
         return container
@@ -207,7 +207,7 @@ class Engine(EngineState):
             if container.phase is Phase.RUNNING:
                 return False
             raise container.refusal(": it cannot start; scale its service")
-        async with self.loops.hold(container, at_rest=True):
+        async with self.monitor.hold(container, at_rest=True):
             if container.phase is Phase.PAUSED:
                 raise Conflict("cannot start a paused container, try unpause instead")
             if container.runs:
@@ -216,10 +216,10 @@ class Engine(EngineState):
             container.record = container.record.changed(stopped=False, restarts=0)
             self.boundary.release(container.key)
             try:
-                await self.loops.start(container)
+                await self.monitor.start(container)
             except LocalError:
                 if container.record.config.auto_remove:
-                    await self.loops.finish_removal(container, volumes=True)
+                    await self.monitor.finish_removal(container, volumes=True)
                 raise
             return True
 
@@ -252,13 +252,13 @@ class Engine(EngineState):
     async def _let_rest(self, container: Container) -> bool:
         """From now on no restart is wanted; False if it rests."""
         with container.stopping():
-            async with self.loops.hold(container):
+            async with self.monitor.hold(container):
                 if container.rests:
                     return False
                 container.record = container.record.changed(stopped=True)
                 container.stays_until = 0.0
                 if container.stage is Stage.WAITING:
-                    await self.loops.rest(container)
+                    await self.monitor.rest(container)
                 else:
                     await self.starter.store(container.record, asked=True)
                 return True
@@ -270,7 +270,7 @@ class Engine(EngineState):
         if isinstance(container, TaskContainer):
             await self.tasks.stop(container, signal, grace)
             return
-        self.loops.refuse_if_halted()  # stopped by hand, it might not come back after the boot
+        self.monitor.refuse_if_halted()  # stopped by hand, it might not come back after the boot
         with container.restarted():
             had = container.record.ports or container.had_ports
             with container.returning():
@@ -436,7 +436,7 @@ class Engine(EngineState):
             return
         layers = await self.starter.layers(container.record.image)
         async with self.image_mounts.in_place(container.record.config.mounts) as points:
-            async with self.loops.hold(container, at_rest=writes):
+            async with self.monitor.hold(container, at_rest=writes):
                 await trio.to_thread.run_sync(self.starter.view_place, container.record)
                 subject = self.starter.subject(container, layers, points)
                 visitor = container.admit(writes=writes)
@@ -520,8 +520,8 @@ class Engine(EngineState):
     def _changing(self, container: AnyContainer) -> AbstractAsyncContextManager[None]:
         """The lock under which its record is changed."""
         if isinstance(container, TaskContainer):
-            return self.amendments.changing
-        return self.loops.hold(container)
+            return self.overrides.changing
+        return self.monitor.hold(container)
 
     async def rename(self, container: AnyContainer, name: str) -> None:
         name = name.removeprefix("/")
@@ -530,14 +530,14 @@ class Engine(EngineState):
             self.check_name(name, before=before, task=container.record.task)
             await self._store_name(container, name)
         if isinstance(container, Container):  # links do not lead to tasks
-            await self.loops.relink(before, name)
+            await self.monitor.relink(before, name)
         self.tell(container, "rename", name=name, oldName=f"/{before}")
 
     async def _store_name(self, container: AnyContainer, name: str) -> None:
         if isinstance(container, TaskContainer):
             if other := self.tasks.holder_of(name):
                 raise name_in_use(name, other)
-            await self.amendments.store_name(container.id, name)
+            await self.overrides.store_name(container.id, name)
             return
         self.table.rename(container, name)
         await self.starter.store(container.record, asked=True)
@@ -552,7 +552,7 @@ class Engine(EngineState):
         """Take a link of the default bridge away. Raises NoSuch."""
         if isinstance(container, TaskContainer):
             raise NoSuch("container", f"{container.name}/{alias}")
-        async with self.loops.hold(container):
+        async with self.monitor.hold(container):
             config = container.record.config
             links = tuple(link for link in config.links if link.partition(":")[2] != alias)
             if links == config.links:
@@ -588,7 +588,7 @@ class Engine(EngineState):
         """Store *config* if the block, which applies it, succeeds."""
         if isinstance(container, TaskContainer):
             self.tasks.check_update(container, config)
-            async with self.amendments.limiting(container.record, config.limits):
+            async with self.overrides.limiting(container.record, config.limits):
                 yield
             return
         yield
@@ -625,7 +625,7 @@ class Engine(EngineState):
             await container.wait_for_start()
         with container.condemned() if force else nullcontext():
             async with container.held(at_rest=not force):
-                await self.loops.settle(container)
+                await self.monitor.settle(container)
                 if container.stage in (Stage.RUNNING, Stage.WAITING):
                     if not force:
                         raise Conflict(
@@ -634,7 +634,7 @@ class Engine(EngineState):
                         )
                     await self._end(container)
                 if container.stage is not Stage.GONE:
-                    await self.loops.finish_removal(container, volumes=volumes)
+                    await self.monitor.finish_removal(container, volumes=volumes)
 
     async def _end(self, container: Container) -> None:
         """Kill it, and note its end. The caller has the lock."""
@@ -644,9 +644,9 @@ class Engine(EngineState):
         self.tell(container, "kill", signal="9")
         with suppress(RuntimeFailure):  # it has just ended by itself
             await self.supervisor.kill(container.id, "SIGKILL")
-            with trio.move_on_after(KILL_PATIENCE):
+            with trio.move_on_after(KILL_TIMEOUT):
                 await self.executor.wait(container.id)
-        await self.loops.settle(container)
+        await self.monitor.settle(container)
 
     # Networks of a container.
 
@@ -656,7 +656,7 @@ class Engine(EngineState):
             await self.tasks.connect(container, network, asked)
             return
         swarm = await self.overlays.find(self.networks.strangers([network]))
-        async with self.loops.hold(container):
+        async with self.monitor.hold(container):
             before = container.record
             record = self.networks.connected(before, network, asked, swarm, is_up=container.is_up)
             if container.is_up:
@@ -676,7 +676,7 @@ class Engine(EngineState):
             return
         if network == container.record.config.network == HOST_NETWORK and not container.is_up:
             return  # Portainer asks before it replaces a container; a start goes by the mode anyway
-        async with self.loops.hold(container):
+        async with self.monitor.hold(container):
             before = container.record
             record = self.networks.disconnected(before, network, is_up=container.is_up)
             await self.reconnect(container, record)

@@ -12,8 +12,8 @@ from functools import partial
 
 import trio
 
-from swarmlet.engine.devices import HostDevices, device_paths, handed_to, io_limits
-from swarmlet.engine.hooks import stop_politely
+from swarmlet.engine.devices import HostDevices, device_paths, io_limits, resolve_devices
+from swarmlet.engine.hooks import stop_gracefully
 from swarmlet.engine.records import ContainerConfig, Limits, Owner
 from swarmlet.engine.spec import resources_of
 from swarmlet.engine.taskids import DEVICES
@@ -61,11 +61,11 @@ class Executor:
         paths = device_paths(config)
         await wait_for_servers(paths)
         if owner is not Owner.TASK:
-            return await touch(paths, partial(handed_to, config, reserved=self._taken()))
+            return await touch(paths, partial(resolve_devices, config, reserved=self._taken()))
         lent = _devices_of(lender) if lender else []
         chooses = not all(request.is_node for request in config.devices)
         async with self._choosing if chooses else nullcontext():
-            devices = await touch(paths, partial(handed_to, config, self._taken(), lent))
+            devices = await touch(paths, partial(resolve_devices, config, self._taken(), lent))
             self._chosen[id_] = devices.own
         return devices
 
@@ -96,7 +96,7 @@ class Executor:
 
     async def stop_after_hooks(self, id_: str, hooks: Iterable[Hook], grace: float) -> None:
         """Run its pre-stop *hooks* and stop it, within one *grace* that outlasts the daemon."""
-        await stop_politely(self.supervisor, id_, hooks, grace)
+        await stop_gracefully(self.supervisor, id_, hooks, grace)
 
     async def update(self, id_: str, limits: Limits, *, keeps_io: bool = False) -> None:
         """Apply *limits* if it has a process. Raises LocalError if a disk that they name is gone.

@@ -110,7 +110,7 @@ async def run_after_start(supervisor: Supervisor, container: str, hooks: Iterabl
     return f"after its start {reason}"
 
 
-async def stop_politely(
+async def stop_gracefully(
     supervisor: Supervisor, container: str, hooks: Iterable[Hook], grace: float
 ) -> None:
     """Run what is to be run before the stop signal, within the *grace* of both.

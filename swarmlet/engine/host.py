@@ -32,7 +32,7 @@ def booted_at() -> float:
     return time.time() - seconds_since(0)
 
 
-# Whether the disk of the state folder still takes what is written.
+# Whether the disk of the state directory still takes what is written.
 #
 # Without room no image is unpacked, no container made and no log written. An SD card that fails is
 # often made read-only by the kernel, with the same end.
@@ -87,7 +87,7 @@ def is_emulated(architecture: str) -> bool:
     """It has to be an emulator that the kernel keeps open (flag F): containers do not see the
     host's files."""
     try:
-        # With systemd a look into the folder would load the kernel's module.
+        # With systemd a look into the directory would load the kernel's module.
         if "binfmt_misc" not in FILE_SYSTEMS.read_text():
             return False
         name = QEMU.get(architecture, architecture)

@@ -58,7 +58,7 @@ def edit(path: Path, change: Callable[[str], str]) -> None:
 
 
 async def edit_or_warn(path: Path, change: Callable[[str], str]) -> None:
-    """As edit(), in the supervisor's folder of a container, which runs on in any case."""
+    """As edit(), in the supervisor's directory of a container, which runs on in any case."""
     try:
         await trio.to_thread.run_sync(edit, path, change)
     except OSError as exc:

@@ -29,7 +29,7 @@ ATTRIBUTES = ("tag", "labels", "labels-regex", "env", "env-regex")
 CACHE = tuple(f"cache-{name}" for name in ("disabled", *ROTATION))
 DELIVERY = ("mode", "max-buffer-size", *CACHE)
 #: A container never waits for its server, which is asked again each second.
-FLUENTD_PATIENCE = tuple(
+FLUENTD_TIMEOUT = tuple(
     f"fluentd-{name}"
     for name in (
         "async",
@@ -75,7 +75,7 @@ LOG_OPTIONS: Mapping[str, tuple[str, ...]] = {
         "fluentd-address",
         "fluentd-sub-second-precision",
         "fluentd-request-ack",
-        *FLUENTD_PATIENCE,
+        *FLUENTD_TIMEOUT,
         *ATTRIBUTES,
         *DELIVERY,
     ),
@@ -190,7 +190,7 @@ def log_config(
         compress=_is_true(given, f"{prefix}compress", True),
     )
     if made.server is not None:
-        made = replace(made, server=_with_patience(made.server, given))
+        made = replace(made, server=_with_timeout(made.server, given))
     if made.server is not None and _is_true(given, "cache-disabled", False):
         return replace(made, driver="none")
     return made
@@ -252,7 +252,7 @@ def _server(
     return None
 
 
-def _with_patience(server: runtime.LogServer, given: Mapping[str, str]) -> runtime.LogServer:
+def _with_timeout(server: runtime.LogServer, given: Mapping[str, str]) -> runtime.LogServer:
     asked = given.get("max-buffer-size")
     return replace(
         server,

@@ -32,8 +32,8 @@ from swarmlet.engine.health.checker import (
     SavedHealth,
     Tell,
     follow_health,
-    keep_standing,
-    recall_standing,
+    load_health,
+    save_health,
 )
 from swarmlet.engine.health.config import as_asked
 from swarmlet.engine.lifecycle import (
@@ -84,11 +84,11 @@ def has_check(record: ContainerRecord) -> bool:
 
 def recall_health(supervisor: Supervisor, state: ContainerState) -> HealthLog:
     """How an earlier daemon last found a container that has a check."""
-    health = recall_standing(supervisor, state).health
+    health = load_health(supervisor, state).health
     return HealthLog(Health.STARTING if health is Health.NONE else health)
 
 
-async def ask_after(container: Container, supervisor: Supervisor, tell: Tell) -> None:
+async def check_health(container: Container, supervisor: Supervisor, tell: Tell) -> None:
     """Ask the container, which has a check, again and again how it is. Ends with a cancellation."""
     check, state = as_asked(container.record.config.healthcheck), container.state
     assert check is not None
@@ -96,7 +96,7 @@ async def ask_after(container: Container, supervisor: Supervisor, tell: Tell) ->
         return  # it has just been removed
 
     def note(health: Health) -> None:
-        keep_standing(supervisor, container.id, SavedHealth(health=health))
+        save_health(supervisor, container.id, SavedHealth(health=health))
         container.bell.ring()
 
     await follow_health(
@@ -224,7 +224,7 @@ class Monitor:
         await trio.to_thread.run_sync(self._own.volumes.recover)
         await trio.to_thread.run_sync(self._own.image_mounts.recover)
         await self._own.networks.load()
-        await self._own.amendments.load()
+        await self._own.overrides.load()
         records, damaged = await trio.to_thread.run_sync(read_all, self._own)
         for record in records:
             if record.config.of_build:  # its build ended with the daemon before
@@ -255,8 +255,8 @@ class Monitor:
             await nursery.start(self._follow_supervisor)
             own, keep_up = self._own, self._own.boundary.keep_up
             nursery.start_soon(keep_up, unmount_idle, own.volumes, own.supervisor, own.left)
-            nursery.start_soon(keep_up, own.overlays.run, own.reconnect, own.amendments.readdress)
-            nursery.start_soon(keep_up, own.amendments.run)
+            nursery.start_soon(keep_up, own.overlays.run, own.reconnect, own.overrides.readdress)
+            nursery.start_soon(keep_up, own.overrides.run)
             nursery.start_soon(keep_up, own.starter.unstored.run)
             for container in list(self._own.table.values()):
                 nursery.start_soon(self._live, container)
@@ -450,7 +450,7 @@ class Monitor:
             await trio.to_thread.run_sync(self._own.starter.saved_log(record).save)
         except OSError as exc:
             if (run := self._own.supervisor.state_of(record.id)) and run.status is Status.EXITED:
-                return  # its folder keeps the log, and the next start tries again
+                return  # its directory keeps the log, and the next start tries again
             logger.warning("log of a container not kept id=%s reason=%s", record.id, exc)
         await self._own.remove_from_runtime(record.id)
 
@@ -535,7 +535,7 @@ class Monitor:
         await wait_any(
             [
                 lambda: self._wait_end(container),
-                lambda: ask_after(
+                lambda: check_health(
                     container, self._own.supervisor, partial(self._own.tell, container)
                 ),
             ]

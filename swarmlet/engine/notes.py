@@ -20,7 +20,7 @@ from swarmlet.util.records import dataclass
 def leave_note(path: Path, record: object | None) -> None:
     """With None, or if it cannot be written, no older note stays there."""
     if record is not None:
-        with suppress(OSError):  # its folder is gone, or there is no room
+        with suppress(OSError):  # its directory is gone, or there is no room
             write_atomically(path, pack(record), sync=False)
             return
     with suppress(OSError):

@@ -28,7 +28,7 @@ from swarmlet.engine.records import (
     Limits,
 )
 from swarmlet.engine.spec import limits_of
-from swarmlet.engine.taskids import attempt_of, companion_of, task_of
+from swarmlet.engine.taskids import attempt_of, sidecar_of, task_of
 from swarmlet.model import Desired
 from swarmlet.network.assigned import AssignedTask, assigned_task
 from swarmlet.network.controller import HostNetwork
@@ -42,7 +42,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Removed:
-    """Says which container: after a reboot a companion's new one may get the same id."""
+    """Says which container: after a reboot a sidecar's new one may get the same id."""
 
     created_at: float
 
@@ -65,7 +65,7 @@ class Override:
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    amendments: tuple[Override, ...] = ()
+    overrides: tuple[Override, ...] = ()
     names: Mapping[str, str] = frozendict()  # by the ids of containers
 
 
@@ -99,7 +99,7 @@ class Overrides:
         except DamagedRecord as exc:
             logger.error("tasks are as their services say again reason=%s", exc)
             found = None
-        self._table = {one.record.id: one for one in found.amendments} if found else {}
+        self._table = {one.record.id: one for one in found.overrides} if found else {}
         self._names = found.names if found else {}
         states = self._supervisor.containers.values()
         ended = [state.id for state in states if not state.status.running]
@@ -132,7 +132,7 @@ class Overrides:
         return not any(
             (attempt_of(id_), other.created_at) > (attempt_of(container), state.created_at)
             for id_, other in self._supervisor.containers.items()
-            if task in id_ and other.started_at and companion_of(id_) == companion_of(container)
+            if task in id_ and other.started_at and sidecar_of(id_) == sidecar_of(container)
         )
 
     def is_removed(self, container: str) -> bool:

@@ -16,14 +16,14 @@ from swarmlet.files.spares import Spares
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
 from swarmlet.util.texts import shared_labels, shared_texts
 
-#: Files in the folder of a container, which has one of them.
+#: Files in the directory of a container, which has one of them.
 KEPT, FLEETING = "record", "fleeting"
 
 
 def is_fleeting(record: ContainerRecord) -> bool:
     """Whether nothing of the container need outlive a power cut."""
     config = record.config
-    # Anonymous volumes are in another folder: without the record nothing would remove them.
+    # Anonymous volumes are in another directory: without the record nothing would remove them.
     passes = config.auto_remove or config.of_build
     return passes and not any(point.anonymous for point in config.mounts)
 
@@ -39,7 +39,7 @@ def keep(place: Path, record: ContainerRecord, spares: Spares | None = None) -> 
 
 
 def find(place: Path) -> ContainerRecord | None:
-    """Return the record in *place*; None if the rest of the folder is to be removed.
+    """Return the record in *place*; None if the rest of the directory is to be removed.
 
     Raises DamagedRecord.
     """

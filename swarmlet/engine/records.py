@@ -24,7 +24,7 @@ from swarmlet.model import Healthcheck, Ulimit
 from swarmlet.model.networkoptions import LAN_MODES, PARENT_OPTION, mode_of, wire_of
 from swarmlet.util.records import dataclass
 
-#: Where LocalNetworks is, in the state folder.
+#: Where LocalNetworks is, in the state directory.
 NETWORKS_FILE = "local/networks"
 #: The label that names the Compose project of a container.
 PROJECT = "com.docker.compose.project"
@@ -83,7 +83,7 @@ class MountPoint:
     source: str = ""  # a path of the host's, or the name of a volume or an image
     read_only: bool = False
     propagation: str = ""
-    make_source: bool = False  # -v: a folder that is missing on the host is made
+    make_source: bool = False  # -v: a directory that is missing on the host is made
     no_copy: bool = False  # volume: leave it empty instead of copying the image's content
     anonymous: bool = False  # goes with the container if that is removed with --volumes, or --rm
     labels: Mapping[str, str] = frozendict()
@@ -102,12 +102,12 @@ class MountPoint:
     consistency: str = ""  # only shown: it means something on macOS
 
     def holds_volumes(self, volumes: str) -> bool:
-        """Whether it binds the folder *volumes* with its mounts, as `-v /:/host` does."""
+        """Whether it binds the directory *volumes* with its mounts, as `-v /:/host` does."""
         above = f"{plain_path(self.source).rstrip('/')}/"
         return self.kind is MountKind.BIND and self.recursive and f"{volumes}/".startswith(above)
 
     def propagation_beside(self, volumes: str) -> str:
-        """Its propagation on a host whose volumes are in the folder *volumes*; "" for the usual.
+        """Its propagation on a host whose volumes are in the directory *volumes*; "" for the usual.
 
         A private copy of the host's mounts keeps them in use, so Docker makes such a bind rslave.
         Not so one that is read-only: what the host mounts later would be writable in it.

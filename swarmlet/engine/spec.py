@@ -344,7 +344,7 @@ def resources_of(limits: Limits, io: tuple[runtime.IoLimit, ...] = ()) -> runtim
 
 
 def mount_of(point: MountPoint, volumes: str) -> runtime.Mount:
-    """*volumes* is the folder of the named volumes."""
+    """*volumes* is the directory of the named volumes."""
     options = tuple(option for option in MOUNT_OPTIONS if option in point.options)
     # Not plain_path: a stored container may have its volume at //data, which has to stay on top
     # of the anonymous one that it was given at /data.

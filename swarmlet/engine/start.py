@@ -1,7 +1,7 @@
 """Prepares what a container needs before its process is made: files, volumes, devices and a spec.
 
 A shell around build.py. Everything here may be done again: a start that was cut off leaves
-folders and volumes, which the next one finds.
+directories and volumes, which the next one finds.
 """
 
 from __future__ import annotations
@@ -90,15 +90,15 @@ logger = logging.getLogger(__name__)
 # Writable layers that an earlier release left in parts.
 #
 # Where the kernel's defaults switch overlayfs' metacopy and redirect_dir on (runtime/overlayfs.py),
-# a layer was written that has no content for a file whose mode changed, and for a folder that was
-# renamed only where it came from. With both off the kernel refuses to follow such marks. So what
-# they stand for is copied into the layer before its container starts again.
+# a layer was written that has no content for a file whose mode changed, and for a directory that
+# was renamed only where it came from. With both off the kernel refuses to follow such marks. So
+# what they stand for is copied into the layer before its container starts again.
 #
 # Sync: call it in a worker thread, while the container does not run.
 
 
 PARAMETERS = Path("/sys/module/overlay/parameters")
-#: A file without content, a folder whose content is elsewhere.
+#: A file without content, a directory whose content is elsewhere.
 HOLLOW, MOVED = "trusted.overlay.metacopy", "trusted.overlay.redirect"
 
 
@@ -140,7 +140,7 @@ def make_whole(disk: Stored) -> None:
 
 
 def _marked(upper: str) -> tuple[list[str], list[str]]:
-    """Return the paths in *upper* of hollow files and of moved folders."""
+    """Return the paths in *upper* of hollow files and of moved directories."""
     files, folders = [], []
     for place, names, others in os.walk(upper):
         below = place.removeprefix(upper)
@@ -165,7 +165,7 @@ def _hard_links(paths: Iterable[str]) -> dict[tuple[int, int], list[str]]:
 
 
 def _link_again(first: str, path: str) -> None:
-    """Make *path* a name of the file *first*, in one step. Its folder keeps its times."""
+    """Make *path* a name of the file *first*, in one step. Its directory keeps its times."""
     if os.path.samestat(os.lstat(first), os.lstat(path)):
         return
     folder = os.path.dirname(path)
@@ -193,7 +193,7 @@ def _copy_up(path: str) -> None:
 # holds for all.
 
 
-#: In /etc, and in the supervisor's folder of a container.
+#: In /etc, and in the supervisor's directory of a container.
 NET_FILES = ("hosts", "resolv.conf")
 
 
@@ -226,7 +226,7 @@ def network_beside(pid: str, netns: str) -> str:
     return netns
 
 
-# A container's log between two runs: the supervisor's folder goes away with each. Sync.
+# A container's log between two runs: the supervisor's directory goes away with each. Sync.
 
 
 class SavedLog:
@@ -237,7 +237,7 @@ class SavedLog:
         self.path = safe / f"{id_}-json.log"
 
     def save(self) -> None:
-        """Take the log out of the folder of the last run."""
+        """Take the log out of the directory of the last run."""
         # Those that share its network have the NET_FILES mounted, so the next run must use them.
         for name in (f"{self.path.name}*", *NET_FILES):
             for path in self._of_run.glob(name):
@@ -251,7 +251,7 @@ class SavedLog:
     def restore(self) -> None:
         """Put it where the next run goes on writing it.
 
-        It stays saved too: the supervisor removes the folder of a run that could not be made.
+        It stays saved too: the supervisor removes the directory of a run that could not be made.
         """
         self._of_run.mkdir(mode=0o700, parents=True, exist_ok=True)
         for path in self._safe.iterdir():
@@ -392,7 +392,7 @@ class Starter:
         record: ContainerRecord,
         layers: tuple[str, ...],
         points: Iterable[MountPoint],
-        handed: HostDevices,
+        host_devices: HostDevices,
     ) -> runtime.ContainerSpec:
         """Return what the supervisor shall make; *points* are the container's mounts, in place.
 
@@ -408,7 +408,7 @@ class Starter:
         limits, host = await touch(
             device_paths(config), lambda: (io_limits(config.limits), read_host_files())
         )
-        config = handed.added_to(config)
+        config = host_devices.added_to(config)
         record = record.changed(config=config)
         own = has_sandbox(record)
         netns, pid = self._netns(record), self._namespace(config.pid, "pid")
@@ -432,9 +432,9 @@ class Starter:
             else "",
             mounts=(
                 *(mount_of(m, str(self._volumes.folder)) for m in points),
-                *handed.mounts,
+                *host_devices.mounts,
             ),
-            devices=handed.devices,
+            devices=host_devices.devices,
             io=limits,
             annotations={MARK: record.name},
             runtime=self._program_of(config.runtime),

@@ -105,8 +105,8 @@ class EngineState:
             lambda store: self.starter.unstored.add("networks", store),
             self.spares,
         )
-        self.overlays = Overlays(network, self.table, swarm, lambda: self.amendments.records())
-        self.amendments: Overrides = Overrides(
+        self.overlays = Overlays(network, self.table, swarm, lambda: self.overrides.records())
+        self.overrides: Overrides = Overrides(
             state_dir / "local" / "amendments",
             network,
             self.networks,
@@ -119,11 +119,11 @@ class EngineState:
             self.executor,
             images,
             self.networks,
-            self.amendments,
+            self.overrides,
             self.bridge_address_of,
         )
         self.sandboxes: Sandboxes = Sandboxes(
-            self.table, self.networks, self.overlays, network, supervisor, self.amendments.records
+            self.table, self.networks, self.overlays, network, supervisor, self.overrides.records
         )
         self.starter: Starter = Starter(
             images=images,
@@ -150,7 +150,7 @@ class EngineState:
         return self.table
 
     def _records(self) -> list[ContainerRecord]:
-        return [*self.table.records(), *self.amendments.records()]
+        return [*self.table.records(), *self.overrides.records()]
 
     def find(self, reference: str) -> Container:
         """By id, by name, by the beginning of the id. Raises NoSuch, Invalid."""
@@ -303,10 +303,10 @@ class EngineState:
     def holder_of(self, name: str) -> str:
         """The id of the container, run by hand or renamed, that has *name*; "" if none has."""
         container = self.table.named(name)
-        return container.id if container is not None else self.amendments.named(name)
+        return container.id if container is not None else self.overrides.named(name)
 
     def names_taken(self) -> set[str]:
-        return {*(one.name for one in self.table.values()), *self.amendments.names().values()}
+        return {*(one.name for one in self.table.values()), *self.overrides.names().values()}
 
     def new(self, record: ContainerRecord, stage: Stage) -> Container:
         return Container(record, self.supervisor.state_of, stage, streak=Streak(record.restarts))

@@ -2,7 +2,7 @@
 
 The id of a task's container is the task's, filled up with zeros, and then the attempt: 64
 hexadecimal digits, as tools expect. Where the task's id has other letters, or an older release
-made the container, it is TASK.ATTEMPT. That of a companion is KEY.TASK.ATTEMPT.NAME.LIFE: the key
+made the container, it is TASK.ATTEMPT. That of a sidecar is KEY.TASK.ATTEMPT.NAME.LIFE: the key
 tells them apart where the first 12 characters are shown, or typed.
 """
 
@@ -55,8 +55,8 @@ def undotted(reference: str) -> str:
     return container_id(task, int(number)) if is_number(number) else reference
 
 
-def companion_id(container: str, name: str, life: int) -> str:
-    """The id of a companion of *container*, which is started for the *life*-th time."""
+def sidecar_id(container: str, name: str, life: int) -> str:
+    """The id of a sidecar of *container*, which is started for the *life*-th time."""
     return with_key(f"{dotted(container)}.{name}.{life}")
 
 
@@ -83,8 +83,8 @@ def attempt_of(container: str) -> int:
     return int(number) if is_number(number) else 0
 
 
-def companion_of(container: str) -> str:
-    """The name of a companion, by the id of its container; "" of the task's own."""
+def sidecar_of(container: str) -> str:
+    """The name of a sidecar, by the id of its container; "" of the task's own."""
     return _parts(container)[2]
 
 

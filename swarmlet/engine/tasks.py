@@ -31,7 +31,7 @@ from swarmlet.engine.records import (
     PublishedPort,
 )
 from swarmlet.engine.spec import MARK, config_in
-from swarmlet.engine.taskids import TASK_ID, TASK_NAME, companion_of, task_of
+from swarmlet.engine.taskids import TASK_ID, TASK_NAME, sidecar_of, task_of
 from swarmlet.engine.volumes.anonymous import anonymous_of, image_volumes_of, remove_unused
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.images.errors import ImageError
@@ -196,7 +196,7 @@ class TaskContainers:
         if more := self._overrides.networks_of(task):
             config = replace(config, attachments=(*config.attachments, *more))
         limits = self._overrides.limits_of(task, config.limits)
-        return config if limits is None or companion_of(id_) else replace(config, limits=limits)
+        return config if limits is None or sidecar_of(id_) else replace(config, limits=limits)
 
     def _image_id(self, digest: str) -> str:
         """Return "" if the image is gone: with its digest, Docker's client would hide its name."""
@@ -267,7 +267,7 @@ class TaskContainers:
         for is_asked, what in (
             (config.restart != before.restart, "its restart policy"),
             (len(rates) > 1, "the limits of its network"),
-            (companion_of(container.id), "the limits of its sidecars"),
+            (sidecar_of(container.id), "the limits of its sidecars"),
         ):
             if is_asked:
                 raise container.refusal(f": `swarmlet service update` changes {what}")

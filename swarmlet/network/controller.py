@@ -127,11 +127,11 @@ def _grew(old: VirtualIp, new: VirtualIp, topology: Topology) -> bool:
 #: Seconds until a pass that left something undone is tried again.
 RETRY = 1.0
 #: Seconds for which a sandbox that the kernel refuses is tried again; waiting in line is free.
-ATTACH_PATIENCE = 30.0
+ATTACH_TIMEOUT = 30.0
 #: Sandboxes that are made at once. While a pass makes some of them, the next ones get ready.
 ATTACH_AT_ONCE = 32
 #: Seconds that a pass waits for the resolver to listen in new sandboxes.
-RESOLVER_PATIENCE = 2.0
+RESOLVER_TIMEOUT = 2.0
 #: Seconds for which an idle network stays: the next container may be the next command.
 LINGER = 10.0
 NETNS_FOLDER = "netns"
@@ -172,9 +172,9 @@ class HostNetwork:
         self._needs = Needs(address, self._gateway, state_dir, self._faults)
         self._reconciler = Reconciler(run_dir=run_dir, on_other_mtu=self.poke)
         self._resolver = Resolver(run_dir=run_dir, keeper=keeper)
-        self._six_ports = Ipv6Proxy(boundary)
+        self._ipv6_proxy = Ipv6Proxy(boundary)
         self._reserved = Reservations(own_ports)
-        self._six_servers = Ipv6Servers(self.path_of, self.poke)
+        self._ipv6_servers = Ipv6Servers(self.path_of, self.poke)
         self.mesh_servers = MeshServers(self.path_of)
         self._encryption = Encryption(run_dir, state_dir, self.poke)
         self.detour = NatTunnel(state_dir, self.poke)
@@ -182,7 +182,7 @@ class HostNetwork:
         self.surroundings = HostObserver(
             self._gateway,
             state_dir,
-            lambda: self._six_ports.inodes() | self._reserved.inodes(),
+            lambda: self._ipv6_proxy.inodes() | self._reserved.inodes(),
             lambda: (self.card or self._needs.address()) if self._in_cluster else "",
         )
         #: This host's own address, where a router forwards the advertised one of a LAN to it.
@@ -201,7 +201,7 @@ class HostNetwork:
         self._following = AppliedVersion()
         self._waiting = 0  # callers, for a pass
         self._views: Mapping[SandboxId, NameView] = {}
-        self._drafts = Memo()
+        self._memo = Memo()
         self._tell_leader: Callable[[], None] = lambda: None
         self._failures: dict[str, str] = {}
         self._misconfigured: dict[str, str] = {}  # of them, those that will not mend
@@ -403,7 +403,7 @@ class HostNetwork:
             self._needs.announced.add(task)
             if task in self._needs.sandboxes:
                 self._wish.ring()
-                with trio.move_on_after(RESOLVER_PATIENCE):
+                with trio.move_on_after(RESOLVER_TIMEOUT):
                     await self.wait_pass()
 
     def retract(self, task: str) -> None:
@@ -485,7 +485,7 @@ class HostNetwork:
         await self.wait_pass()
         if reason := self._needs.local.faults.get(sandbox) or self._needs.refused.get(sandbox):
             raise NetworkFailed(reason)
-        with trio.move_on_after(ATTACH_PATIENCE):
+        with trio.move_on_after(ATTACH_TIMEOUT):
             while sandbox in self._failures and sandbox not in self._misconfigured:
                 await self._done.wait()
         if sandbox not in self._failures:
@@ -513,9 +513,9 @@ class HostNetwork:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self._reconciler.run)
                 await nursery.start(self._resolver.run)
-                nursery.start_soon(self._six_ports.run)
+                nursery.start_soon(self._ipv6_proxy.run)
                 sides = self.surroundings, self._encryption, self.detour, self._paths
-                for side in (*sides, self._six_servers, self.mesh_servers, self._reserved):
+                for side in (*sides, self._ipv6_servers, self.mesh_servers, self._reserved):
                     nursery.start_soon(self._boundary.keep_up, side.run)
                 nursery.start_soon(self._follow_programs)
                 nursery.start_soon(self._make_room_after, self._done.rung)
@@ -585,8 +585,8 @@ class HostNetwork:
             self.detour.want(tuple(self.assignment.all(Kind.NODE, NodeView)), self._needs.alive)
         try:
             topology = await self._topology()
-            servers = await self._six_servers.update(topology)
-            topology = replace(topology, redirects=self._six_ports.update(topology, servers))
+            servers = await self._ipv6_servers.update(topology)
+            topology = replace(topology, redirects=self._ipv6_proxy.update(topology, servers))
             crowded, now = self.turns.is_crowded, trio.current_time()
             topology = self._gathering.step(self.topology, topology, now, crowded=crowded)
             if self.topology is None and self._needs.restarted:
@@ -594,8 +594,8 @@ class HostNetwork:
                 there = {path.name for path in (self._run_dir / NETNS_FOLDER).glob("*")}
                 await self._serve({id_: v for id_, v in views(topology).items() if id_ in there})
             # Most passes bring nothing new. The same object has all that was worked out of it.
-            self._drafts.turn()
-            self.topology = topology = self._drafts.same("topology", topology)
+            self._memo.turn()
+            self.topology = topology = self._memo.same("topology", topology)
             try:
                 await self._reconciler.converge(
                     topology,
@@ -673,14 +673,14 @@ class HostNetwork:
     async def _serve_names(self, topology: Topology) -> None:
         """A name is not told before the rules that lead to its virtual IP are there."""
         behind = self._reconciler.with_old_rules
-        names = self._drafts.make("views", topology, lambda: views(topology))
+        names = self._memo.make("views", topology, lambda: views(topology))
         await self._serve(names | {i: v for i, v in self._views.items() if i in behind})
 
     async def _serve(self, names: Mapping[SandboxId, NameView]) -> None:
         """A task must not start before its resolver answers, nor wait for another's that cannot."""
         self._views = names
         self._resolver.update(names)
-        with trio.move_on_after(RESOLVER_PATIENCE):
+        with trio.move_on_after(RESOLVER_TIMEOUT):
             await self._resolver.wait_looked()
 
     def _fail(self, failures: dict[str, str]) -> None:

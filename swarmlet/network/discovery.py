@@ -1,6 +1,6 @@
 """How the members of a network find each other: addresses, virtual IPs and names.
 
-Pure. Each is kept in the *drafts* for as long as what it is made of stays the same.
+Pure. Each is kept in the *memo* for as long as what it is made of stays the same.
 """
 
 from __future__ import annotations
@@ -103,11 +103,11 @@ def _entries(
 
 
 def virtual_ips(
-    services: Iterable[ServiceView], networks: Networks, ready: _Ready, drafts: Memo
+    services: Iterable[ServiceView], networks: Networks, ready: _Ready, memo: Memo
 ) -> Iterator[VirtualIp]:
     for service, entry, network, tasks in _entries(services, networks, ready):
         key = service.id, network.id, "virtual"
-        yield from drafts.each(key, _virtual_ips, service, entry, network, tasks)
+        yield from memo.each(key, _virtual_ips, service, entry, network, tasks)
 
 
 def _virtual_ips(
@@ -129,11 +129,11 @@ def endpoints_of(
     told: Iterable[EndpointView],
     networks: Networks,
     vteps: Mapping[NodeId, IPAddress],
-    drafts: Memo,
+    memo: Memo,
 ) -> Iterator[Endpoint]:
     for one in told:
         key = one.task, one.network
-        yield from drafts.each(key, _endpoints, one, networks[one.network], vteps[one.node])
+        yield from memo.each(key, _endpoints, one, networks[one.network], vteps[one.node])
 
 
 def _endpoints(endpoint: EndpointView, network: NetworkView, vtep: IPAddress) -> Iterator[Endpoint]:
@@ -147,7 +147,7 @@ def names(
     endpoints: Collection[EndpointView],
     ready: _Ready,
     begun: Collection[str],
-    drafts: Memo,
+    memo: Memo,
 ) -> Iterable[Name]:
     """*begun* are own tasks that start or run, of which the managers may not have told yet."""
     service_names = {service.id: service.name for service in services}
@@ -167,12 +167,12 @@ def names(
         key, basis = (service.id, network.id), (service.name, service.stack, entry, network, tasks)
         ceded = [] if tasks else [a for a in entry.aliases if (network.id, a) in answering]
         others = starting.get(key, []), unready.get(key, []), ceded
-        yield from drafts.each((key, "names"), _names_of_service, *basis, *others)
+        yield from memo.each((key, "names"), _names_of_service, *basis, *others)
         of_tasks.setdefault(key, []).extend(
             name for name in (service.name, *entry.aliases) if ORDINAL in name
         )
     for endpoint in endpoints:
-        yield from drafts.each(
+        yield from memo.each(
             (endpoint.task, endpoint.network, "names"),
             _names_of_endpoint,
             endpoint,

@@ -32,7 +32,7 @@ from overlay.rtnetlink import ROUTE, NetlinkSocket, u32
 from overlay.topology import WIREGUARD_OVERHEAD_BYTES, IPAddress
 from overlay.tunnel import MISSING, PROGRAM, RTPROT_STATIC, Peer, Tunnel
 from swarmlet.files.trees import remove_all
-from swarmlet.network.helper import HelperFailed, run_errand
+from swarmlet.network.helper import HelperFailed, run_helper
 from swarmlet.network.sockets import look_inside
 from swarmlet.network.tunnelkeys import Listed, TunnelKey, TunnelKeys, advance, devices
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
@@ -287,7 +287,7 @@ def is_made(tunnel: Tunnel) -> bool:
 async def make_tunnel(tunnel: Tunnel) -> str:
     """Return why it could not be made, "" if it is."""
     try:
-        await run_errand("overlay.tunnel", stdin=tunnel.to_json().encode())
+        await run_helper("overlay.tunnel", stdin=tunnel.to_json().encode())
     except HelperFailed as exc:
         return str(exc)
     return ""

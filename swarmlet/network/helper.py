@@ -9,16 +9,16 @@ from pathlib import Path
 import trio
 
 #: Seconds that one may take.
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 class HelperFailed(Exception):
     """With the last line that the process wrote to its standard error."""
 
 
-async def run_errand(module: str, *arguments: str, stdin: bytes = b"") -> str:
+async def run_helper(module: str, *arguments: str, stdin: bytes = b"") -> str:
     """Return what `python -m module` prints. Raises HelperFailed."""
-    with trio.move_on_after(PATIENCE):
+    with trio.move_on_after(TIMEOUT):
         try:
             done = await trio.run_process(
                 [sys.executable, "-m", module, *arguments],
@@ -35,4 +35,4 @@ async def run_errand(module: str, *arguments: str, stdin: bytes = b"") -> str:
             return done.stdout.decode(errors="replace")
         lines = done.stderr.decode(errors="replace").strip().splitlines()
         raise HelperFailed(lines[-1] if lines else "no reason given")
-    raise HelperFailed(f"it took longer than {PATIENCE:g} s")
+    raise HelperFailed(f"it took longer than {TIMEOUT:g} s")

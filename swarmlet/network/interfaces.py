@@ -44,7 +44,7 @@ def is_own(address: str) -> bool:
 def is_lost(address: str) -> bool:
     """Whether the *address* that this host advertises no longer leads here.
 
-    No card need have one of the internet, and that of a detour comes with its tunnel.
+    No interface need have one of the internet, and that of a detour comes with its tunnel.
     """
     with suppress(OSError, ValueError):
         parsed = ipaddress.ip_address(address)
@@ -88,7 +88,7 @@ def prefer_lasting(probe: socket.socket) -> None:
 def is_unplugged(toward: str) -> bool:
     """Whether the link toward an address is down; in doubt it is not. May wait for the kernel.
 
-    Network managers take the address and routes of a card without a carrier away.
+    Network managers take the address and routes of an interface without a carrier away.
     """
     with suppress(OSError, ValueError), NetlinkSocket() as sock:
         if (source := source_toward(ipaddress.ip_address(toward))) is None:

@@ -306,17 +306,17 @@ class ProxiedPort(NamedTuple):
 
 
 #: Gives the door of a client, by the packed address that its packets came to and by its own.
-_DoorOf: TypeAlias = Callable[[bytes, Any], ProxiedPort | None]
+_ProxiedPortOf: TypeAlias = Callable[[bytes, Any], ProxiedPort | None]
 #: The protocol, the port and the address of a door.
 _Place: TypeAlias = tuple[str, int, str]
 #: A client of UDP, the packed address that it sends to, and its door.
 _Flow: TypeAlias = tuple[Any, bytes, ProxiedPort]
 
 
-def doors(topology: Topology, drafts: Memo | None = None) -> list[ProxiedPort]:
+def doors(topology: Topology, memo: Memo | None = None) -> list[ProxiedPort]:
     """Return what this host answers by IPv6: all ports that are not of an IPv4 address."""
     ranked: list[tuple[int, ProxiedPort]] = []
-    drafts = drafts or Memo()
+    memo = memo or Memo()
     for protocol in Protocol.TCP, Protocol.UDP:
         own = of_protocol(topology.host_ports, protocol)
         mesh = of_protocol(topology.published_ports, protocol)
@@ -326,8 +326,8 @@ def doors(topology: Topology, drafts: Memo | None = None) -> list[ProxiedPort]:
             if one.protocol is protocol and (not one.address or one.address.is_unspecified)
         }
         basis = protocol.value, own, mesh, addresses_behind(topology, own), programs
-        ranked += drafts.each(protocol, _ranked, *basis)
-    return [door for _, door in sorted(ranked)]
+        ranked += memo.each(protocol, _ranked, *basis)
+    return [proxied for _, proxied in sorted(ranked)]
 
 
 def _ranked(
@@ -358,13 +358,13 @@ def _ranked(
         for (port, address), target in found.items()
         if port not in programs
     ]
-    crowds = Counter(door.port // CROWD for door in free)
-    return sorted((crowds[door.port // CROWD], door) for door in free)
+    crowds = Counter(proxied.port // CROWD for proxied in free)
+    return sorted((crowds[proxied.port // CROWD], proxied) for proxied in free)
 
 
 def _by_sockets(ranked: list[ProxiedPort]) -> dict[ProxiedPort, dict[int, ProxiedPort]]:
     """Return the doors that have a socket, each with those that it answers by their ports."""
-    found = {door: {door.port: door} for door in ranked[:PORTS_MAX]}
+    found = {proxied: {proxied.port: proxied} for proxied in ranked[:PORTS_MAX]}
     for place, some in groupby(ranked[PORTS_MAX:], attrgetter("protocol", "address")):
         found.setdefault(ProxiedPort(SHARED, *place, "", 0), {}).update((d.port, d) for d in some)
     return found
@@ -416,9 +416,9 @@ class Ipv6Proxy:
     def __init__(self, boundary: Boundary) -> None:
         self._boundary = boundary
         self._open: dict[ProxiedPort, _Open] = {}
-        self._drafts = Memo()
+        self._memo = Memo()
         # These two are turned only when they are asked: most passes change no port.
-        self._door_drafts, self._redirect_drafts = Memo(), Memo()
+        self._proxied_memo, self._redirect_drafts = Memo(), Memo()
         self._bell = Notifier()
 
     def inodes(self) -> frozenset[int]:
@@ -429,57 +429,57 @@ class Ipv6Proxy:
         self, topology: Topology | None, servers: Servers | None = None
     ) -> tuple[Redirect, ...]:
         """Open what the ports of *topology* need, and return where each is answered."""
-        self._drafts.turn()
+        self._memo.turn()
         wanted: dict[ProxiedPort, dict[int, ProxiedPort]] = {}
         served: frozenset[_Place] = frozenset()
         if topology is not None:
             ports = topology.host_ports, topology.published_ports
             basis = ports, topology.port_addresses, topology.listeners
-            wanted = self._drafts.make("doors", basis, partial(self._wanted, topology))
+            wanted = self._memo.make("doors", basis, partial(self._wanted, topology))
             live = {pool for pool in topology.ports_by_pool if mesh_backends(topology, pool)}
-            served = self._drafts.make("served", (ports, live), partial(_served, topology, live))
-        for door in self._open.keys() - wanted.keys():
-            one = self._open.pop(door)
+            served = self._memo.make("served", (ports, live), partial(_served, topology, live))
+        for proxied in self._open.keys() - wanted.keys():
+            one = self._open.pop(proxied)
             one.scope.cancel()
             one.socket.close()
         self._open_missing(wanted)
-        for door, one in self._open.items():
-            one.doors = wanted[door]
+        for proxied, one in self._open.items():
+            one.doors = wanted[proxied]
         self._bell.ring()
-        sockets = {door: one.port for door, one in self._open.items()}
+        sockets = {proxied: one.port for proxied, one in self._open.items()}
         make = partial(self._redirects, served, servers or {})
-        return self._drafts.make("redirects", (wanted, sockets, served, servers), make)
+        return self._memo.make("redirects", (wanted, sockets, served, servers), make)
 
     def _wanted(self, topology: Topology) -> dict[ProxiedPort, dict[int, ProxiedPort]]:
-        self._door_drafts.turn()
-        return _by_sockets(doors(topology, self._door_drafts))
+        self._proxied_memo.turn()
+        return _by_sockets(doors(topology, self._proxied_memo))
 
     def _redirects(self, served: Collection[_Place], servers: Servers) -> tuple[Redirect, ...]:
         """A port of the mesh that is not *served* keeps its socket: a task may be draining."""
         self._redirect_drafts.turn()
         found = []
-        for door, one in sorted(self._open.items(), key=itemgetter(0)):
-            protocol, onward = Protocol(door.protocol), _onward(door, servers)
-            within = None if door.address == EVERYWHERE else ip_network(door.address)
+        for proxied, one in sorted(self._open.items(), key=itemgetter(0)):
+            protocol, onward = Protocol(proxied.protocol), _onward(proxied, servers)
+            within = None if proxied.address == EVERYWHERE else ip_network(proxied.address)
             to_socket = partial(Redirect, protocol=protocol, to=one.port, within=within)
             for port, behind in one.doors.items():
-                place = door.protocol, port, door.address
+                place = proxied.protocol, port, proxied.address
                 is_closed = behind.target in (RELAY, RELAY_OF_ALL) and place not in served
                 make = partial(to_socket, port=port, is_closed=is_closed, onward=onward)
                 found.append(self._redirect_drafts.make(place, (one.port, is_closed, onward), make))
         return tuple(found)
 
     def _open_missing(self, wanted: Mapping[ProxiedPort, object]) -> None:
-        for door in sorted(wanted.keys() - self._open.keys()):
+        for proxied in sorted(wanted.keys() - self._open.keys()):
             try:
-                sock = _listen(door)
+                sock = _listen(proxied)
             except OSError as exc:
                 if exc.errno == errno.EAFNOSUPPORT:
                     return  # a kernel without IPv6
-                logger.debug("port not open by ipv6 port=%d reason=%s", door.port, exc)
+                logger.debug("port not open by ipv6 port=%d reason=%s", proxied.port, exc)
             else:
                 port = sock.getsockname()[1]
-                self._open[door] = _Open(sock, os.fstat(sock.fileno()).st_ino, port)
+                self._open[proxied] = _Open(sock, os.fstat(sock.fileno()).st_ino, port)
 
     async def run(self) -> None:
         """Serve what is open, until cancelled."""
@@ -488,24 +488,24 @@ class Ipv6Proxy:
             async with trio.open_nursery() as nursery:
                 while True:
                     rung = self._bell.rung
-                    for door, one in self._open.items():
+                    for proxied, one in self._open.items():
                         if not one.is_served:
                             one.is_served = True
-                            nursery.start_soon(_serve, door, one, spare, self._boundary)
+                            nursery.start_soon(_serve, proxied, one, spare, self._boundary)
                     await self._bell.wait_beyond(rung)
         finally:
             self.update(None)
 
 
-def _onward(door: ProxiedPort, servers: Servers) -> tuple[IPv6Address, int] | None:
+def _onward(proxied: ProxiedPort, servers: Servers) -> tuple[IPv6Address, int] | None:
     """Each takes a rule, so the ports behind the door SHARED, which has no target, have none."""
-    address = servers.get((door.target, (Protocol(door.protocol), door.target_port)))
-    return (address, door.target_port) if address else None
+    address = servers.get((proxied.target, (Protocol(proxied.protocol), proxied.target_port)))
+    return (address, proxied.target_port) if address else None
 
 
-def _listen(door: ProxiedPort) -> trio.socket.SocketType:
+def _listen(proxied: ProxiedPort) -> trio.socket.SocketType:
     """Raises OSError."""
-    is_stream = door.protocol == Protocol.TCP.value
+    is_stream = proxied.protocol == Protocol.TCP.value
     sock = socket.socket(socket.AF_INET6, socket.SOCK_STREAM if is_stream else socket.SOCK_DGRAM)
     try:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # the others are the kernel's
@@ -520,17 +520,17 @@ def _listen(door: ProxiedPort) -> trio.socket.SocketType:
         raise
 
 
-async def _serve(door: ProxiedPort, one: _Open, spare: _Spare, boundary: Boundary) -> None:
-    is_stream = door.protocol == Protocol.TCP.value
+async def _serve(proxied: ProxiedPort, one: _Open, spare: _Spare, boundary: Boundary) -> None:
+    is_stream = proxied.protocol == Protocol.TCP.value
     serve = partial(_serve_streams, spare) if is_stream else _serve_datagrams
     number = socket.IPPROTO_TCP if is_stream else socket.IPPROTO_UDP
     with one.scope, ExitStack() as stack:
         # Opened for the first client: most hosts have none of IPv6.
         connections = cache(lambda: stack.enter_context(NetlinkSocket(NETFILTER)))
 
-        def door_of(own: bytes, client: Any) -> ProxiedPort | None:
-            if door.port != SHARED:
-                return door
+        def proxied_port_of(own: bytes, client: Any) -> ProxiedPort | None:
+            if proxied.port != SHARED:
+                return proxied
             try:
                 asked = asked_port(
                     connections(), number, (own, one.port), (_packed(client), client[1])
@@ -540,14 +540,16 @@ async def _serve(door: ProxiedPort, one: _Open, spare: _Spare, boundary: Boundar
             return one.doors.get(asked)
 
         # The socket stays open after a fault: the host's rules lead to its port.
-        await boundary.keep_up(serve, one.socket, door_of)
+        await boundary.keep_up(serve, one.socket, proxied_port_of)
 
 
 def _packed(address: Any) -> bytes:
     return socket.inet_pton(socket.AF_INET6, address[0].partition("%")[0])
 
 
-async def _serve_streams(spare: _Spare, listener: trio.socket.SocketType, door_of: _DoorOf) -> None:
+async def _serve_streams(
+    spare: _Spare, listener: trio.socket.SocketType, proxied_port_of: _ProxiedPortOf
+) -> None:
     clients = 0
 
     async def serve(client: trio.SocketStream, address: Any) -> None:
@@ -555,8 +557,10 @@ async def _serve_streams(spare: _Spare, listener: trio.socket.SocketType, door_o
         try:
             async with client:
                 keep_alive(client, may_pause=True)
-                if door := door_of(_packed(client.socket.getsockname()), address):
-                    async with await trio.open_tcp_stream(door.target, door.target_port) as server:
+                if proxied := proxied_port_of(_packed(client.socket.getsockname()), address):
+                    async with await trio.open_tcp_stream(
+                        proxied.target, proxied.target_port
+                    ) as server:
                         await _proxy(client, server)
         except* OSError, trio.BrokenResourceError:
             pass  # one of them went away
@@ -598,7 +602,7 @@ def _reset_at_close(streams: Collection[trio.SocketStream], *, resets: bool) -> 
         stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
 
 
-async def _serve_datagrams(sock: trio.socket.SocketType, door_of: _DoorOf) -> None:
+async def _serve_datagrams(sock: trio.socket.SocketType, proxied_port_of: _ProxiedPortOf) -> None:
     """A socket for each client, so that the answers find their way back."""
     # In the order in which they last sent or were answered.
     clients: OrderedDict[_Flow, tuple[trio.socket.SocketType, trio.CancelScope]] = OrderedDict()
@@ -621,14 +625,14 @@ async def _serve_datagrams(sock: trio.socket.SocketType, door_of: _DoorOf) -> No
         if clients.get(flow) == (ours, silence):
             del clients[flow]
 
-    async def admit(flow: _Flow, door: ProxiedPort) -> None:
+    async def admit(flow: _Flow, proxied: ProxiedPort) -> None:
         # A resolver asks each question from another port: to refuse new ones would close the door.
         if len(clients) >= CLIENTS_MAX:
             _, (_, longest_silent) = clients.popitem(last=False)
             longest_silent.cancel()
         with ExitStack() as stack:
             ours = stack.enter_context(trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
-            await ours.connect((door.target, door.target_port))
+            await ours.connect((proxied.target, proxied.target_port))
             stack.pop_all()
         clients[flow] = ours, trio.CancelScope()
         nursery.start_soon(answer, flow, *clients[flow])
@@ -641,9 +645,9 @@ async def _serve_datagrams(sock: trio.socket.SocketType, door_of: _DoorOf) -> No
                     PIECE_BYTES, socket.CMSG_SPACE(_PKTINFO.size)
                 )
                 own, _ = _PKTINFO.unpack(said[0][2])
-                if (door := door_of(own, client)) is None:
+                if (proxied := proxied_port_of(own, client)) is None:
                     continue
-                if (flow := (client, own, door)) not in clients:
-                    await admit(flow, door)
+                if (flow := (client, own, proxied)) not in clients:
+                    await admit(flow, proxied)
                 heard(flow)
                 await clients[flow][0].send(data)

@@ -126,7 +126,7 @@ class Needs:
         self._gateways: dict[str, int] = {}
         self._kept: dict[str, int] = {}  # of them, what is on the disk
         self._link_kinds: set[str] = set()  # of interfaces that the kernel is known to make
-        self._drafts = Memo()
+        self._memo = Memo()
 
     def assign(self, assignment: Assignment) -> None:
         """A task that managers have called ready starts no more, also when they take it out."""
@@ -206,7 +206,7 @@ class Needs:
             serving=frozenset(self.serving),
             announced=frozenset(self.announced),
             local=local,
-            drafts=self._drafts,
+            memo=self._memo,
         )
 
         def make(assignment: Assignment) -> Topology:

@@ -114,7 +114,7 @@ CONFIRMATIONS = 12
 #: Rounds in a row without any reply, after which the path is unknown.
 SILENT_ROUNDS = 4
 #: Seconds: for the replies of a round, and between two rounds.
-PATIENCE, PAUSE = 1.5, 0.1
+TIMEOUT, PAUSE = 1.5, 0.1
 #: Seconds until a path is measured again; after a silence at first sooner, then twice as late.
 INTERVAL, RETRY = 600.0, 10.0
 #: Seconds between looks at what routers have told the kernel. It sends no event of that.
@@ -245,7 +245,7 @@ class PathMtus:
 
 async def _round(echo: Echo, sizes: Sequence[int]) -> int:
     largest = 0
-    with trio.move_on_after(PATIENCE) as waiting:
+    with trio.move_on_after(TIMEOUT) as waiting:
         for size in sizes:
             await echo.send(size)
         while largest < sizes[0]:

@@ -97,7 +97,7 @@ def host_names(
     endpoints: Iterable[EndpointView],
     services: Sequence[ServiceView],
     nodes: Mapping[NodeId, NodeView],
-    drafts: Memo,
+    memo: Memo,
 ) -> Iterator[tuple[EndpointView, str]]:
     """Yield the endpoints that have one, with it.
 
@@ -120,7 +120,7 @@ def host_names(
         node = nodes.get(endpoint.node)
         basis = endpoint, service_names.get(endpoint.service, ""), node.name if node else ""
         key = "host name", endpoint.task, endpoint.network
-        name = drafts.make(key, basis, partial(_fill_in, *basis))
+        name = memo.make(key, basis, partial(_fill_in, *basis))
         if name and (endpoint.network, name.lower()) not in taken:
             sharing.setdefault((endpoint.network, name.lower()), []).append((endpoint, name))
     for found in sharing.values():
@@ -189,7 +189,7 @@ def build(
     serving: Collection[str] = (),
     announced: Collection[str] = (),
     local: LocalTopology = NOTHING_LOCAL,
-    drafts: Memo | None = None,
+    memo: Memo | None = None,
 ) -> Topology:
     """Return the topology of this host.
 
@@ -198,10 +198,10 @@ def build(
     *masked* the nodes that gossip thinks dead, *alive* those that it has heard of; *serving* the
     own tasks that are ready, *announced* those that start or run with no check to pass;
     *restarted*: the host has not rebooted since the last topology. On a host that is in no cluster
-    the assignment is empty. *drafts* are of the topology before.
+    the assignment is empty. *memo* are of the topology before.
     """
-    drafts = drafts or Memo()
-    drafts.turn()
+    memo = memo or Memo()
+    memo.turn()
     nodes = {node.id: node for node in assignment.all(Kind.NODE, NodeView)}
     here = ip(address)
     if own in nodes and nodes[own].data_address and not is_detour(here):
@@ -239,15 +239,15 @@ def build(
     backends = {**discovery.stand_ins(endpoints, networks), **ready}
     if not assignment.remembered:
         local = _without_taken(local, endpoints, networks)
-    made = tuple(_sandboxes(tasks, networks, local, gateway, gateways, drafts))
+    made = tuple(_sandboxes(tasks, networks, local, gateway, gateways, memo))
     stacks = {service.id: service.stack for service in services}
     names = (
-        *discovery.names(services, networks, endpoints, ready, begun, drafts),
+        *discovery.names(services, networks, endpoints, ready, begun, memo),
         *(
             discovery.name_of(
                 endpoint, name, networks[endpoint.network], stack=stacks.get(endpoint.service, "")
             )
-            for endpoint, name in host_names(endpoints, services, nodes, drafts)
+            for endpoint, name in host_names(endpoints, services, nodes, memo)
         ),
         *local.names,
     )
@@ -283,12 +283,12 @@ def build(
             for network in networks.values()
         )
         + local.networks,
-        endpoints=tuple(discovery.endpoints_of(endpoints, networks, vteps, drafts)),
+        endpoints=tuple(discovery.endpoints_of(endpoints, networks, vteps, memo)),
         sandboxes=made,
-        virtual_ips=tuple(discovery.virtual_ips(services, networks, backends, drafts)),
+        virtual_ips=tuple(discovery.virtual_ips(services, networks, backends, memo)),
         published_ports=tuple(
             port
-            for port in _published_ports(services, networks, endpoints, drafts)
+            for port in _published_ports(services, networks, endpoints, memo)
             if not _is_taken(port, local.host_ports_by_number)
         ),
         host_ports=(
@@ -377,7 +377,7 @@ def _sandboxes(
     local: LocalTopology,
     gateway: IPNetwork,
     gateways: Mapping[str, int],
-    drafts: Memo,
+    memo: Memo,
 ) -> Iterator[Sandbox]:
     known = networks.keys() | {network.id for network in local.networks}
 
@@ -399,7 +399,7 @@ def _sandboxes(
         own = task.template, task.endpoints, [networks.get(e.network) for e in task.endpoints]
         basis = own, gateway, gateways[task.id], task.service_labels.get(NAMESPACE)
         make = partial(_sandbox, task, networks, gateway, gateways[task.id])
-        made = drafts.make(task.id, basis, make)
+        made = memo.make(task.id, basis, make)
         if more := local.of_tasks.get(task.id):
             more = replace(more, attachments=attachments_of(more))
             made = connected(made, more, gateway, gateways[task.id])
@@ -407,7 +407,7 @@ def _sandboxes(
     for sandbox in local.sandboxes:
         on = [(a.network in known, networks.get(a.network)) for a in sandbox.attachments]
         place = gateway, gateways[sandbox.id]
-        yield drafts.make(sandbox.id, (sandbox, on, place), partial(by_hand, sandbox))
+        yield memo.make(sandbox.id, (sandbox, on, place), partial(by_hand, sandbox))
 
 
 def _sandbox(
@@ -466,7 +466,7 @@ def _published_ports(
     services: Iterable[ServiceView],
     networks: Networks,
     endpoints: Iterable[EndpointView],
-    drafts: Memo,
+    memo: Memo,
 ) -> Iterable[PublishedPort]:
     """The mesh's ports. During an update tasks of both versions answer, each at its own port."""
     ingress = next((n for n in networks.values() if n.ingress), None)
@@ -482,7 +482,7 @@ def _published_ports(
         make = partial(
             tuple, _with_ipv6(ports, backends, ingress) if ingress.subnet_ipv6 else ports
         )
-        yield from drafts.make((service.id, "ports"), (service.ports, backends), make)
+        yield from memo.make((service.id, "ports"), (service.ports, backends), make)
 
 
 def _ports_of(service: ServiceView, backends: Collection[EndpointView]) -> Iterator[PublishedPort]:

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from swarmlet.agent.factory import MAKING_AT_ONCE, MAKING_TURN, ContainerFactory
+from swarmlet.agent.factory import CREATING_AT_ONCE, CREATING_TURN, ContainerFactory
 from swarmlet.agent.worker import (
     ENDING_AT_ONCE,
     PARTING_AT_ONCE,
@@ -157,7 +157,7 @@ async def test_containers_are_made_a_few_at_a_time_and_none_waits_for_one_that_h
     tmp_path, autojump_clock, monkeypatch
 ) -> None:
     host, begun = Host(tmp_path), []
-    ids = [TaskId(f"t{number}") for number in range(3 * MAKING_AT_ONCE)]
+    ids = [TaskId(f"t{number}") for number in range(3 * CREATING_AT_ONCE)]
 
     async def make(*_):
         begun.append(trio.current_time())
@@ -170,5 +170,5 @@ async def test_containers_are_made_a_few_at_a_time_and_none_waits_for_one_that_h
     )
     async with host.daemon(assigned(*ids)):
         await until(lambda: len(begun) == len(ids))
-    turns = [round((at - begun[0]) / MAKING_TURN) for at in begun]
-    assert turns == sorted([0, 1, 2] * MAKING_AT_ONCE)
+    turns = [round((at - begun[0]) / CREATING_TURN) for at in begun]
+    assert turns == sorted([0, 1, 2] * CREATING_AT_ONCE)

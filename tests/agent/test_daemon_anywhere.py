@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from swarmlet.cluster.assignment import Assignment
-from swarmlet.engine.taskids import companion_of
+from swarmlet.engine.taskids import sidecar_of
 from swarmlet.model import RestartCondition, RestartPolicy, Sidecar, TaskState
 from tests.agent.test_next_daemon import CHECKED, PLAIN, run_daemon, shut_down, with_one
 from tests.agent.test_worker_faults import VICTIM
@@ -41,7 +41,7 @@ def some_companions(rng):
 
 
 def running(runtime):
-    return sorted(companion_of(s.id) for s in runtime.containers.values() if s.status.running)
+    return sorted(sidecar_of(s.id) for s in runtime.containers.values() if s.status.running)
 
 
 @asynccontextmanager
@@ -52,11 +52,11 @@ async def taking_time(runtime, rng, codes):
     async def end(container):
         await trio.sleep(rng.uniform(0, 10))
         if container in runtime.containers:
-            runtime.end(container, code=codes[companion_of(container)])
+            runtime.end(container, code=codes[sidecar_of(container)])
 
     async def start_to_end(container):
         await start(container)
-        if companion_of(container) in codes:
+        if sidecar_of(container) in codes:
             nursery.start_soon(end, container)
 
     async def slowly(call, *given, **named):
@@ -84,7 +84,7 @@ async def test_each_container_of_a_job_runs_once(autojump_clock, host, seed):
             await trio.sleep(rng.choice([0, 5]))
         await run_daemon(host, given, 100)
 
-    starts = Counter(map(companion_of, runtime.starts))
+    starts = Counter(map(sidecar_of, runtime.starts))
     assert set(starts.values()) == {1}
     assert failing is not None or starts.keys() >= set(ending)
     ends = {(seen.state, seen.exit_code) for seen in host.told[VICTIM] if seen.state.is_terminal}
@@ -113,7 +113,7 @@ async def test_a_job_is_done_whole_despite_power_cuts(autojump_clock, host, seed
         await run_daemon(host, given, 100)
 
     assert {s.state for s in host.told[VICTIM] if s.state.is_terminal} == {TaskState.COMPLETE}
-    last = {companion_of(state.id): state.exit.code for state in runtime.containers.values()}
+    last = {sidecar_of(state.id): state.exit.code for state in runtime.containers.values()}
     assert codes.items() <= last.items()
 
 

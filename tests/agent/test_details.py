@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from swarmlet.agent.details import containers_of
-from swarmlet.agent.task import LocalTask, Part
+from swarmlet.agent.task import LocalSidecar, LocalTask
 from swarmlet.cluster.session import TaskAssignment
 from swarmlet.engine.records import ContainerConfig
-from swarmlet.engine.taskids import TASK_NAME, companion_id
+from swarmlet.engine.taskids import TASK_NAME, sidecar_id
 from swarmlet.model import (
     ContainerTemplate,
     Desired,
@@ -52,9 +52,11 @@ def test_a_task_keeps_its_name_while_it_stops_after_its_service_was_removed() ->
 def test_an_older_container_of_a_companion_has_its_image() -> None:
     side = Sidecar(name="side", container=ContainerTemplate(image="proxy"))
     task = replace(TASK, template=replace(TASK.template, companions=(side,)))
-    made = [companion_id(f"{TASK.id}.0", "side", life) for life in range(2)]
+    made = [sidecar_id(f"{TASK.id}.0", "side", life) for life in range(2)]
     config = ContainerConfig(image="")
-    entry = LocalTask(TASK.id, task, config=config, parts={"side": Part(made[1], made, config)})
+    entry = LocalTask(
+        TASK.id, task, config=config, parts={"side": LocalSidecar(made[1], made, config)}
+    )
     images = {one.container: one.config.image for one in containers_of(entry, lambda _: None)}
     assert images == dict.fromkeys(made, "proxy")
 

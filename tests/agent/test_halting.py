@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from swarmlet.agent.worker import HALT_DRAIN_MAX
-from swarmlet.engine.taskids import companion_of
+from swarmlet.engine.taskids import sidecar_of
 from swarmlet.model import Desired, Hook, RestartCondition, RestartPolicy, Sidecar, TaskState
 from tests.agent.test_next_daemon import FIRST, PLAIN, run_daemon, shut_down, stop_slowly, with_one
 from tests.agent.test_worker_faults import NEIGHBOUR, VICTIM, assigned
@@ -65,7 +65,7 @@ async def test_a_migration_that_was_stopped_is_not_done(autojump_clock, host):
     await halt_under(host, given)
     host.runtime.end(FIRST, code=137)  # it never began
     await run_daemon(host, given)
-    assert [*map(companion_of, host.runtime.starts)] == ["migrate", "migrate"]
+    assert [*map(sidecar_of, host.runtime.starts)] == ["migrate", "migrate"]
     assert not host.told[VICTIM][-1].error
 
 

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from swarmlet.agent.images import FETCH_ATTEMPTS, READER_PATIENCE, Images, telling
+from swarmlet.agent.images import FETCH_ATTEMPTS, READER_TIMEOUT, Images, telling
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ImageView, ItemKey, Kind, NodeView
 from swarmlet.images.errors import BlobComing, BlobNotFound, ImageNotFound, NoPlatform
@@ -225,7 +225,7 @@ async def test_a_pull_begins_when_the_reader_gets_no_further(
     site: Site, autojump_clock: object
 ) -> None:
     await site.ensure(*[ImageView(digest=DIGEST, reader=OTHER.id)] * 10)
-    assert site.pulls == [READER_PATIENCE]
+    assert site.pulls == [READER_TIMEOUT]
 
 
 @pytest.mark.parametrize("between", [None, ImageView(digest=DIGEST, reader=OTHER.id)])

@@ -11,7 +11,7 @@ import pytest
 from swarmlet.agent.taskvolumes import clear_volumes, free_places, plan
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.engine.files.rootfs import Folder
-from swarmlet.engine.taskids import companion_id
+from swarmlet.engine.taskids import sidecar_id
 from swarmlet.engine.volumes.anonymous import remove_unused
 from swarmlet.engine.volumes.store import Volumes
 from tests.agent.test_worker_faults import VICTIM, assigned
@@ -39,7 +39,7 @@ def test_where_volumes_are_made(declared: str, taken: str, free: str) -> None:
 async def test_volumes_whose_container_is_gone_go_with_the_task(tmp_path: Path) -> None:
     volumes = Volumes(tmp_path / "volumes")
     image: Any = Folder(str(tmp_path))
-    for container in "t1.0", companion_id("t1.0", "proxy", 0), companion_id("t1.0", "proxy", 1):
+    for container in "t1.0", sidecar_id("t1.0", "proxy", 0), sidecar_id("t1.0", "proxy", 1):
         (task,) = assigned(VICTIM).all(Kind.TASK, TaskAssignment)
         (point,) = plan(container, task, ["/data"], image)
         volumes.create(point.source, labels={}, options={}, anonymous=True)

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from swarmlet.engine.taskids import companion_of
+from swarmlet.engine.taskids import sidecar_of
 from swarmlet.model import (
     HOST_NETWORK,
     NetworkAttachment,
@@ -50,7 +50,7 @@ async def test_a_container_that_went_with_its_zygote_is_made_again(autojump_cloc
         await trio.sleep(1)
         runtime.end(runtime.starts[0], code=0)
         await trio.sleep(1)
-    assert [*map(companion_of, runtime.starts)] == ["migrate", ""]
+    assert [*map(sidecar_of, runtime.starts)] == ["migrate", ""]
     assert runtime.containers[FIRST].exit is None
 
 
@@ -60,7 +60,7 @@ async def test_a_container_that_is_removed_before_its_start_is_made_again(autoju
         await host.runtime.remove(FIRST, force=True)
         host.runtime.end(host.runtime.starts[0], code=0)
         await trio.sleep(1)
-    assert [*map(companion_of, host.runtime.starts)] == ["migrate", "proxy", ""]
+    assert [*map(sidecar_of, host.runtime.starts)] == ["migrate", "proxy", ""]
 
 
 async def test_a_second_power_cut_does_not_fail_a_job(autojump_clock, host):
@@ -109,7 +109,7 @@ async def test_failures_of_companions_are_listed_and_counted_across_daemons(
         async with host.daemon(given):
             await trio.sleep(200)
             for container in host.runtime.starts[-1 if init else -2 :]:
-                host.runtime.end(container, code=code if companion_of(container) else 0)
+                host.runtime.end(container, code=code if sidecar_of(container) else 0)
             await trio.sleep(seconds)
     await run_daemon(host, given, 200)
     seen = host.told[VICTIM][-1]

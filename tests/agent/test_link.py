@@ -16,7 +16,7 @@ from trio.testing import MockClock, memory_stream_pair
 from swarmlet.agent.link import (
     BACKOFF_MIN,
     HELD_AFTER,
-    PARTING_PATIENCE,
+    PARTING_TIMEOUT,
     REPORT_BURST,
     REPORT_INTERVAL,
     STAGGER,
@@ -207,7 +207,7 @@ async def test_who_leaves_waits_a_while_for_the_leader_to_read_its_farewell(
         await link.farewell(0.0)
         waited = trio.current_time() - began
         nursery.cancel_scope.cancel()
-    assert waited == pytest.approx(min(leader_reads_after, PARTING_PATIENCE))
+    assert waited == pytest.approx(min(leader_reads_after, PARTING_TIMEOUT))
 
 
 async def test_a_leader_that_ends_every_session_is_not_asked_without_a_pause(

@@ -16,7 +16,7 @@ from trio.testing import MockClock
 
 from overlay.topology import Topology
 from swarmlet.agent import agent
-from swarmlet.agent.agent import UNTOLD_PATIENCE, Agent
+from swarmlet.agent.agent import UNTOLD_TIMEOUT, Agent
 from swarmlet.agent.journal import Journal
 from swarmlet.cluster.session import Assign, Item
 from swarmlet.engine.executor import Executor
@@ -85,7 +85,7 @@ async def started(folder: Path, patch: pytest.MonkeyPatch) -> AsyncIterator[Star
     parts |= {
         "executor": Executor(cast("Any", host.runtime), host.volumes),
         "images": Mock(changed=Notifier()),
-        "amendments": None,
+        "overrides": None,
     }
     with closing(Journal(folder / "agent.db", Plain())) as journal:
         made = Agent(
@@ -111,10 +111,10 @@ async def test_tasks_keep_their_networks_if_a_manager_answers_in_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     async with started(tmp_path, monkeypatch) as s:
-        await trio.sleep(UNTOLD_PATIENCE - 1)
+        await trio.sleep(UNTOLD_TIMEOUT - 1)
         await s.agent.assign(WORK)
         await until(lambda: bool(s.passes))
-        await trio.sleep(2 * UNTOLD_PATIENCE)
+        await trio.sleep(2 * UNTOLD_TIMEOUT)
         assert all(sandboxes == {WEB} for sandboxes in s.passes)
         assert list(s.host.runtime.containers) == s.host.runtime.starts == ["web.0"]
 
@@ -124,7 +124,7 @@ async def test_without_a_managers_word_they_end_and_the_host_works_again(
 ) -> None:
     async with started(tmp_path, monkeypatch) as s:
         containers = s.host.runtime.containers
-        await trio.sleep(UNTOLD_PATIENCE - 1)
+        await trio.sleep(UNTOLD_TIMEOUT - 1)
         assert (list(containers), s.passes) == (["web.0"], [])
         await until(lambda: bool(s.passes))
         assert (list(containers), s.passes[-1]) == ([], set())

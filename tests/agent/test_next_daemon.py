@@ -11,7 +11,7 @@ import trio
 
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.engine.notes import Cause
-from swarmlet.engine.taskids import companion_of
+from swarmlet.engine.taskids import sidecar_of
 from swarmlet.images.errors import ImageError
 from swarmlet.model import (
     ContainerTemplate,
@@ -308,7 +308,7 @@ async def test_an_init_container_is_not_begun_again(autojump_clock, host, code):
     _, migration = host.runtime.starts
     host.runtime.end(migration, code=code)
     await run_daemon(host, given)
-    assert [*map(companion_of, host.runtime.starts[2:])] == (["proxy", "migrate"] if code else [""])
+    assert [*map(sidecar_of, host.runtime.starts[2:])] == (["proxy", "migrate"] if code else [""])
     assert host.told[VICTIM][-1].ready == (not code)
 
 

@@ -17,8 +17,8 @@ from trio.testing import MockClock
 from swarmlet.agent import readiness
 from swarmlet.agent.lifecycle import Phase, Progress
 from swarmlet.agent.readiness import await_readiness, count_ports, wait_unused
-from swarmlet.agent.readyports import PATIENCE, PATIENCE_WITH_SOME, doors_of
-from swarmlet.agent.task import LocalTask, Part
+from swarmlet.agent.readyports import TIMEOUT, TIMEOUT_WITH_SOME, ready_ports_of
+from swarmlet.agent.task import LocalSidecar, LocalTask
 from swarmlet.engine.health.probes import Gate
 from swarmlet.model import ContainerTemplate, TaskId
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
@@ -80,7 +80,7 @@ async def test_ports_are_counted_ever_more_rarely_and_told_when_they_change(
 
     def tell(entry: LocalTask) -> None:
         told.append(entry.observation().listens)
-        assert told[-1] or trio.current_time() >= PATIENCE, "it may listen yet"
+        assert told[-1] or trio.current_time() >= TIMEOUT, "it may listen yet"
 
     monkeypatch.setattr(readiness, "_look", look)
     supervisor = supervisor_in(tmp_path, monkeypatch)
@@ -147,7 +147,7 @@ async def test_a_server_of_udp_is_open_once_it_has_its_port(
 ) -> None:
     with socket.socket(type=socket.SOCK_DGRAM) as server:
         server.bind(("0.0.0.0", 0))
-        doors = doors_of([], [f"{server.getsockname()[1]}/udp"])
+        doors = ready_ports_of([], [f"{server.getsockname()[1]}/udp"])
 
         async def look(container: Aging, look: Callable[[], object], ended: object) -> object:
             return look() if container.seconds_up >= 2 else ended
@@ -157,10 +157,10 @@ async def test_a_server_of_udp_is_open_once_it_has_its_port(
         await_readiness(entry, ContainerTemplate(image="syslog"), None, doors)
         entry.progress = Progress(phase=Phase.RUNNING)
         assert entry.observation().opening
-        beside_unready = replace(entry, parts={"proxy": Part(gate=Gate(is_closed=True))})
+        beside_unready = replace(entry, parts={"proxy": LocalSidecar(gate=Gate(is_closed=True))})
         assert not beside_unready.observation().opening
         await readiness._wait_open(entry, container, lambda *_: None)
-    assert 2 <= trio.current_time() < PATIENCE_WITH_SOME
+    assert 2 <= trio.current_time() < TIMEOUT_WITH_SOME
     assert not entry.observation().opening
 
 
@@ -198,7 +198,7 @@ async def test_a_task_with_many_sockets_is_looked_at_less_often(
 
     monkeypatch.setattr(readiness, "_look", look)
     entry, container = LocalTask(TaskId("turn1"), None), cast("Any", SimpleNamespace(seconds_up=0))
-    entry.awaits = doors_of([], ["3478/udp"])
+    entry.awaits = ready_ports_of([], ["3478/udp"])
     with trio.move_on_after(20):
         if drains:
             await wait_unused(container)

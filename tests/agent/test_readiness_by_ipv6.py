@@ -17,7 +17,7 @@ from trio.testing import MockClock
 
 from overlay.netns import run_in_netns
 from swarmlet.agent import readiness
-from swarmlet.agent.readyports import PATIENCE, PATIENCE_WITH_IPV6, ReadyPorts
+from swarmlet.agent.readyports import TIMEOUT, TIMEOUT_WITH_IPV6, ReadyPorts
 from swarmlet.agent.task import LocalTask
 from swarmlet.model import TaskId
 from tests.agent.test_readiness import Aging
@@ -69,12 +69,12 @@ def container(monkeypatch: pytest.MonkeyPatch) -> Iterator[Container]:
             True,
             "::",
             math.inf,
-            OPENS_AT + PATIENCE_WITH_IPV6,
+            OPENS_AT + TIMEOUT_WITH_IPV6,
             "nothing listens over IPv4 on port 80",
         ),
         (True, "::", 1, OPENS_AT + 1, "started"),
-        (True, "::1", math.inf, PATIENCE, "nothing listens on port 80"),
-        (False, "::", math.inf, PATIENCE, "nothing listens on port 80"),
+        (True, "::1", math.inf, TIMEOUT, "nothing listens on port 80"),
+        (False, "::", math.inf, TIMEOUT, "nothing listens on port 80"),
     ],
 )
 async def test_a_port_of_ipv6_counts_when_none_of_ipv4_follows(

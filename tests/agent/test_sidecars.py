@@ -9,7 +9,7 @@ import trio
 
 from swarmlet.agent.taskconfig import part_of
 from swarmlet.cluster.session import Kind, TaskAssignment
-from swarmlet.engine.taskids import companion_of
+from swarmlet.engine.taskids import sidecar_of
 from swarmlet.model import (
     Healthcheck,
     Hook,
@@ -43,7 +43,7 @@ async def test_nothing_follows_before_its_start_check_has_passed(autojump_clock,
     check = Healthcheck(test=("CMD", "true"), interval=5, timeout=5, retries=2)
     proxy = replace(PROXY, container=replace(PLAIN, start_check=check))
     await run_daemon(host, with_one(PLAIN, companions=(proxy, MIGRATE)), 60)
-    assert [*map(companion_of, host.runtime.starts)] == ["proxy", "proxy", "migrate"]
+    assert [*map(sidecar_of, host.runtime.starts)] == ["proxy", "proxy", "migrate"]
 
 
 async def test_it_is_started_again_while_an_init_container_runs(autojump_clock, host):
@@ -67,7 +67,7 @@ async def test_one_that_has_ended_before_its_first_check_keeps_no_task_out(autoj
 
     async def start_and_end(container):
         await start(container)
-        if companion_of(container):
+        if sidecar_of(container):
             host.runtime.end(container, code=0)
 
     host.runtime.start = start_and_end
@@ -145,7 +145,7 @@ async def test_one_that_cannot_be_executed_says_why_and_does_not_pile_up(autojum
     start = host.runtime.start
 
     async def start_own(container):
-        if companion_of(container):
+        if sidecar_of(container):
             host.runtime.end(container, code=127)
             raise RuntimeFailure(container, "command not found", step="execute")
         await start(container)

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.engine.taskids import companion_id, with_key
+from swarmlet.engine.taskids import sidecar_id, with_key
 from swarmlet.model import Desired
 from swarmlet.runtime.spec import Mount
 from swarmlet.runtime.values import changed
@@ -19,9 +19,9 @@ async def test_rm_only_hides_what_keeps_a_task_from_running_twice(
     api: Api, desired: Desired | None
 ) -> None:
     node = api.fake.nodes[H1]
-    node.standalone.amendments._host = host = Mock()
+    node.standalone.overrides._host = host = Mock()
     host.assignment.find.return_value = None if desired is None else Mock(desired=desired)
-    ids = ["task.0", "task.1", companion_id("task.1", "first", 0)]
+    ids = ["task.0", "task.1", sidecar_id("task.1", "first", 0)]
     for at, id_ in enumerate(ids):
         node.supervisor.add("task", "web.1.task", id_=id_, created_at=at)
         node.supervisor.end(id_, 0)
@@ -78,12 +78,12 @@ async def test_a_removed_container_stays_hidden_for_the_next_daemon(api: Api) ->
     state = node.supervisor.add("task", "web.1.task")
     node.supervisor.end(state.id, 0)
     assert (await api.call("DELETE", f"/containers/{state.id}")).status == 204
-    node.standalone.amendments._removed.clear()
-    await node.standalone.amendments.load()
+    node.standalone.overrides._removed.clear()
+    await node.standalone.overrides.load()
     assert (await api.call("GET", "/containers/json?all=1")).json == []
 
     node.supervisor.containers[state.id] = state.changed(created_at=state.created_at + 1)
-    assert not node.standalone.amendments.is_removed(state.id)
+    assert not node.standalone.overrides.is_removed(state.id)
 
 
 @pytest.mark.parametrize("desired", [Desired.RUNNING, Desired.SHUTDOWN, None])
@@ -92,7 +92,7 @@ async def test_rm_v_takes_the_volumes_that_no_later_container_needs(
 ) -> None:
     node = api.fake.nodes[H1]
     volumes = node.standalone.volumes
-    node.standalone.amendments._host = host = Mock()
+    node.standalone.overrides._host = host = Mock()
     host.assignment.find.return_value = None if desired is None else Mock(desired=desired)
     for attempt in range(2):
         names = ("named", "task-0", f"task-{attempt}.image-0")

@@ -24,7 +24,7 @@ from swarmlet.docker.multiplexing import (
     write_places,
 )
 from swarmlet.docker.times import timestamp
-from swarmlet.engine.taskids import companion_id
+from swarmlet.engine.taskids import sidecar_id
 from swarmlet.http.exchange import Peer
 from swarmlet.http.upstream import Upstream
 from swarmlet.model import (
@@ -475,7 +475,7 @@ async def test_lines_of_side_cars_have_their_name_and_can_be_chosen(api: Api) ->
     for task in api.fake.cluster.state.tasks.values():
         supervisor = api.fake.nodes[task.node].supervisor
         (own,) = supervisor.containers
-        side = supervisor.add(task.id, "web", id_=companion_id(own, "proxy", 0)).id
+        side = supervisor.add(task.id, "web", id_=sidecar_id(own, "proxy", 0)).id
         at = NOW + 10 * [H1, H2, H3].index(task.node)
         supervisor.write(own, "served", at=at)
         supervisor.write(side, "passed on", at=at + 1)

@@ -35,7 +35,7 @@ async def founder(folder: Path, advertise: str = "127.0.0.1", listen: str = "") 
             Mock(run_dir=folder, table=Mock(boot_id="boot")),
             Volumes(settings.state_dir / "volumes"),
         ),
-        amendments=Mock(),
+        overrides=Mock(),
         network=network,
         boundary=NO_FILES,
         respond=Mock(),

@@ -128,7 +128,7 @@ async def test_a_port_for_ipv6_keeps_its_socket(
     assert len({call.args[1] for call in broken.call_args_list}) == 1
 
 
-@pytest.mark.parametrize("side", ["volumes", "overlays", "amendments", "starter.unstored"])
+@pytest.mark.parametrize("side", ["volumes", "overlays", "overrides", "starter.unstored"])
 async def test_loops_beside_containers(
     autojump_clock: MockClock,
     side: str,
@@ -136,7 +136,7 @@ async def test_loops_beside_containers(
     boundary: Boundary,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    own = Mock(boundary=boundary, table={}, overlays=Mock(run=idle), amendments=Mock(run=idle))
+    own = Mock(boundary=boundary, table={}, overlays=Mock(run=idle), overrides=Mock(run=idle))
     own.starter.unstored.run = idle
     set_at(own, f"{side}.run", broken)
     monkeypatch.setattr(loops, "unmount_idle", broken if side == "volumes" else idle)
@@ -148,7 +148,7 @@ async def test_storing_the_assignment(
     autojump_clock: MockClock, broken: AsyncMock, boundary: Boundary
 ) -> None:
     agent = Mock(_boundary=boundary, _tell_of_images=idle, _work=idle, link=Mock(run=idle))
-    agent._storing = Mock(run=broken)
+    agent._writer = Mock(run=broken)
     agent.assignment.all.return_value, agent.images.wait_assigned = (), trio.sleep_forever
     await for_a_while(Agent.run, agent)
     assert broken.call_count == 3
@@ -159,7 +159,7 @@ async def test_one_image_keeps_no_other_from_being_copied(
 ) -> None:
     views = [Mock(digest=digest, is_pushed=False) for digest in "ab"]
     images = Mock(has_copy=lambda _: False, copy=broken, wait_assigned=trio.sleep_forever)
-    with trio.move_on_after(2.5 * copies.PATIENCE):
+    with trio.move_on_after(2.5 * copies.TIMEOUT):
         await copies.keep_copies(images, lambda: views, boundary)
     assert broken.call_count == 4
 
@@ -197,7 +197,7 @@ async def test_a_notice_that_cannot_be_read_is_a_reason_to_look(
     monkeypatch.setattr(monitor, "NetlinkSocket", nullcontext)
     monkeypatch.setattr(monitor, "read_links", lambda *_: {})
     monkeypatch.setattr(monitor, "messages", lambda _: [(monitor.RTM_NEWLINK, b"")])
-    with monitor.Notices(Naming()) as told:
+    with monitor.Monitor(Naming()) as told:
         assert told.read().others
     assert tracebacks(caplog) == 1
 
@@ -212,7 +212,7 @@ def test_a_flood_of_notices_is_read_in_parts(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(monitor, "subscribed", Mock(side_effect=map(nullcontext, (routes, rules))))
     monkeypatch.setattr(monitor, "NetlinkSocket", nullcontext)
     monkeypatch.setattr(monitor, "read_links", lambda *_: {})
-    with monitor.Notices(Naming()) as told:
+    with monitor.Monitor(Naming()) as told:
         assert [told.read().others, told.read().others] == [False, True]
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from swarmlet.engine.cdi import Edits, Mounted, NoDevice, Registry, with_libraries
 from swarmlet.engine.cdifiles import read_registry, soname
-from swarmlet.engine.devices import handed_to
+from swarmlet.engine.devices import resolve_devices
 from swarmlet.engine.records import ContainerConfig, DeviceRequest
 from swarmlet.model import RestartCondition, Sidecar
 from swarmlet.model.devices import has, task_counts
@@ -115,7 +115,7 @@ def test_what_a_container_gets(registry: Registry, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr("swarmlet.engine.devices.read_registry", lambda: registry)
     asked = (DeviceRequest("gpu:1", "gpu:1"), DeviceRequest("/dev/null", "/dev/nil", "r"))
     config = ContainerConfig(image="a", env=("A=1", "LD_LIBRARY_PATH=/own"), devices=asked)
-    handed = handed_to(config, ["nvidia.com/gpu=0"])
+    handed = resolve_devices(config, ["nvidia.com/gpu=0"])
     assert {one.path for one in handed.devices} == {"/dev/nil", "/dev/nvidia1", "/dev/nvidiactl"}
     assert handed.own == ("nvidia.com/gpu=1",)
     (mount,) = handed.mounts
@@ -153,7 +153,7 @@ def test_a_device_that_has_vanished_is_passed_over(
     registry = read_registry([tmp_path])
     monkeypatch.setattr("swarmlet.engine.devices.read_registry", lambda: registry)
     config = ContainerConfig(image="a", devices=(DeviceRequest("gpu:1", "gpu:1"),))
-    assert handed_to(config).own == ("nvidia.com/gpu=1",)
+    assert resolve_devices(config).own == ("nvidia.com/gpu=1",)
 
 
 @pytest.mark.parametrize(

@@ -33,7 +33,7 @@ async def test_what_rests_is_not_written_again_when_it_is_loaded(
         written = count(monkeypatch, recordfiles, "keep")
         await engine.load()
         for container in engine.containers.values():
-            async with engine.loops.hold(container):
+            async with engine.monitor.hold(container):
                 assert container.stage is Stage.RESTING
         assert written.call_count == 0
 

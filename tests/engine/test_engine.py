@@ -199,7 +199,7 @@ async def test_a_forced_removal_waits_for_nobody(
         await engine.start(container)
 
     async def change(container: Container) -> None:
-        async with engine.loops.hold(container):
+        async with engine.monitor.hold(container):
             await stay()
 
     async def told(work: Callable[[Container], Awaitable[object]], container: Container) -> None:

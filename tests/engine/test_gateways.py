@@ -115,15 +115,16 @@ async def test_a_copy_of_a_container_on_none_is_on_none(engine: Engine, mode: st
 
 @pytest.mark.parametrize("first", ["bridge", "yard"])
 @pytest.mark.parametrize(("second", "moved"), [("own", "127.0.0.1:9000"), ("routed", ":::9000")])
-async def test_ports_are_as_the_first_network_has_them(
+async def test_ports_are_as_the_first_network_has_them_unless_another_narrows_them(
     engine: Engine, first: str, second: str, moved: str
 ) -> None:
+    on_both = moved if second == "own" else ":9000"
     container = await run(engine, Attachment(network=first))
     await engine.connect(container, second, Attachment(network=""))
-    assert held(container) == [":9000"]
+    assert held(container) == [on_both]
     await engine.sandboxes.disconnect(container)
     await engine.sandboxes.connect(container)
-    assert held(container) == [":9000"], "after a restart, too"
+    assert held(container) == [on_both], "after a restart, too"
     await engine.disconnect(container, first)
     assert held(container) == [moved]
 

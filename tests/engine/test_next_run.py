@@ -126,9 +126,9 @@ async def test_a_start_that_the_daemons_end_has_cut_off_keeps_the_log(engine, mo
     await run_once(engine, container)
     monkeypatch.setattr(engine.supervisor, "start", AsyncMock())
     async with container.lock:
-        await engine.loops.start(container)
+        await engine.monitor.start(container)
         container.stage = Stage.FOUND  # as the next daemon has it
-        await engine.loops.settle(container)
+        await engine.monitor.settle(container)
     assert await hellos(await engine.logs(container)) == 1
 
 

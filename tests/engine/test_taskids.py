@@ -17,10 +17,10 @@ ATTEMPTS = st.integers(0, 10**9 - 1)
 @given(HEX_TASKS | OLD_TASKS, ATTEMPTS)
 def test_every_form_gives_back_its_task_and_attempt(task, attempt):
     own, old = taskids.container_id(task, attempt), f"{task}.{attempt}"
-    companion = taskids.companion_id(own, "proxy", 3)
-    assert companion == taskids.companion_id(old, "proxy", 3)
+    companion = taskids.sidecar_id(own, "proxy", 3)
+    assert companion == taskids.sidecar_id(old, "proxy", 3)
     for id_, name in (own, ""), (old, ""), (companion, "proxy"):
-        found = taskids.task_of(id_), taskids.attempt_of(id_), taskids.companion_of(id_)
+        found = taskids.task_of(id_), taskids.attempt_of(id_), taskids.sidecar_of(id_)
         assert found == (task, attempt, name)
     assert own.startswith(task)
     assert (taskids.dotted(own), taskids.undotted(old)) == (old, own)

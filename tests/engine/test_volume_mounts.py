@@ -329,13 +329,13 @@ async def test_who_comes_during_a_look_at_a_dead_server_waits_no_longer(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
     async def do(*_: object) -> None:
-        await trio.sleep(filesystems.PATIENCE)
+        await trio.sleep(filesystems.TIMEOUT)
         raise TimeoutError("no answer")
 
     async def look_in_vain(at: float) -> None:
         await trio.sleep(at)
         with (
-            trio.fail_after(filesystems.PATIENCE + 2),
+            trio.fail_after(filesystems.TIMEOUT + 2),
             pytest.raises(BadVolume, match="no answer"),
         ):
             await filesystems.look("the share", Path("/dead"))

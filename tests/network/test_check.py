@@ -309,7 +309,7 @@ async def test_a_program_that_is_frozen_is_told_from_one_that_runs(monkeypatch):
         nursery.start_soon(serve)
         place = listener.socket.getsockname()
         assert await probes.connect(*place, hangs_up=True) == ""
-        monkeypatch.setattr(probes, "PROGRAM_PATIENCE", 0.01)
+        monkeypatch.setattr(probes, "PROGRAM_TIMEOUT", 0.01)
         assert await probes.connect(*place, hangs_up=True) == probes.STALLED
         assert await probes.connect(*place) == ""
 

@@ -25,5 +25,5 @@ async def test_arp_is_asked_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         own = Attachment(network=NetworkId("lan"), address=host.address, mac=mac, interface=link)
         assert await probes.answers_arp(host.namespace, own, other.address, mac)
         run_in(other.namespace, "ip", "link", "set", link, "down")
-        monkeypatch.setattr(probes, "PATIENCE", 0.02)
+        monkeypatch.setattr(probes, "TIMEOUT", 0.02)
         assert not await probes.answers_arp(host.namespace, own, other.address, mac)

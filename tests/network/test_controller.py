@@ -21,14 +21,14 @@ from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import Kind
 from swarmlet.model import NodeId
 from swarmlet.network import controller
-from swarmlet.network.controller import ATTACH_PATIENCE, HostNetwork, NetworkFailed
+from swarmlet.network.controller import ATTACH_TIMEOUT, HostNetwork, NetworkFailed
 from swarmlet.network.ipv6proxy import Ipv6Proxy
 from swarmlet.network.local import LocalSandbox, LocalTopology
 from swarmlet.network.reservations import Reservations
 from tests.manager.leading import NO_FILES
 from tests.network.test_topology import endpoint, usual
 
-SLOW = 3 * ATTACH_PATIENCE
+SLOW = 3 * ATTACH_TIMEOUT
 
 
 class SlowKernel:

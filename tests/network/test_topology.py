@@ -386,7 +386,7 @@ def test_the_resolvers_that_a_service_names_are_its_tasks_own() -> None:
 
 
 def test_a_change_makes_anew_only_what_it_concerns() -> None:
-    drafts, shut = Memo(), LocalSandbox(id="shut", interface="")
+    memo, shut = Memo(), LocalSandbox(id="shut", interface="")
     gateways = {"t5": 2, "shut": 3, "open": 4}
     inside = replace(network(SHOP), internal=True)
     assignments = [
@@ -401,7 +401,7 @@ def test_a_change_makes_anew_only_what_it_concerns() -> None:
             "local": LocalTopology(sandboxes=sandboxes),
             "gateways": gateways,
         }
-        found.append(built(given, **options, drafts=drafts))
+        found.append(built(given, **options, memo=memo))
         assert found[-1] == built(given, **options), "as without what was kept"
     (task1, shut1, open1), (task2, shut2, open2), (task3, _, _) = (t.sandboxes for t in found)
     assert task1 is task2
@@ -422,11 +422,11 @@ def test_a_change_makes_anew_only_what_it_concerns() -> None:
     ],
 )
 def test_names_and_addresses_that_are_kept_follow_each_change(change) -> None:
-    drafts = Memo()
-    first, second = (built(usual(), drafts=drafts) for _ in range(2))
+    memo = Memo()
+    first, second = (built(usual(), memo=memo) for _ in range(2))
     for part in ("names", "virtual_ips", "endpoints"):
         assert list(map(id, getattr(first, part))) == list(map(id, getattr(second, part)))
-    assert built(usual(change), drafts=drafts) == built(usual(change)) != first
+    assert built(usual(change), memo=memo) == built(usual(change)) != first
 
 
 def test_places_on_the_bridge_are_kept_and_given_again_when_free() -> None:
@@ -519,11 +519,11 @@ def test_a_containers_interfaces_are_worked_out_again_only_with_their_network(mo
         "gateways": {"t5": 2, mine.id: 3},
     }
     dual = Kind.NETWORK, SHOP, replace(network(SHOP), subnet_ipv6="fd00:20::/64")
-    drafts = Memo()
+    memo = Memo()
     for given in usual(), usual(dual), assignment(), usual():
-        assert built(given, **options, drafts=drafts) == built(given, **options)
+        assert built(given, **options, memo=memo) == built(given, **options)
     monkeypatch.setattr("swarmlet.network.topology.ipv6_of", asked := Mock(return_value=None))
-    built(usual(), **options, drafts=drafts)
+    built(usual(), **options, memo=memo)
     asked.assert_not_called()
 
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from swarmlet.agent import exited
-from swarmlet.agent.exited import Keeper, Room
+from swarmlet.agent.exited import FileRetention, Room
 from tests.lab import eventually
 
 pytestmark = pytest.mark.level4
@@ -28,10 +28,10 @@ async def test_files_go_when_the_disk_fills_and_do_not_come_back(lab, monkeypatc
             await supervisor.create(name, lab.spec("sh", "-c", f"head -c {size} /dev/zero > /dump"))
             await supervisor.start(name)
             await supervisor.wait(name)
-            await Keeper(supervisor).keep(supervisor.containers[name])
+            await FileRetention(supervisor).keep(supervisor.containers[name])
         assert await dumps() == ["new", "old"]
     async with lab.supervisor() as supervisor, trio.open_nursery() as nursery:
-        keeper, before = Keeper(supervisor), supervisor.containers["old"]
+        keeper, before = FileRetention(supervisor), supervisor.containers["old"]
         nursery.start_soon(keeper.run)
         free[0] = Room(50 * MB, 10_000)
         await eventually(dumps, until=lambda found: found == ["new"])

@@ -60,7 +60,7 @@ UNHEARD_BYTES_MAX = 64 << 20
 #: As in Docker, a child in the background may write for so long after the answer has ended. A
 #: server that greets in that time does not die of a broken pipe.
 UNHEARD_SECONDS = 2.0
-#: Steps of a launch that fail for what the client has asked: a user, a folder, a command.
+#: Steps of a launch that fail for what the client has asked: a user, a directory, a command.
 ASKED_STEPS = ("resolve_user", "change_directory", "execute")
 
 

@@ -18,7 +18,7 @@ from swarmlet.engine.records import (
     PublishedPort,
     event_attributes,
 )
-from swarmlet.engine.taskids import attempt_of, companion_of, task_of, undotted, with_key
+from swarmlet.engine.taskids import attempt_of, sidecar_of, task_of, undotted, with_key
 from swarmlet.engine.tasks import PHASES, AnyContainer, task_name_of
 from swarmlet.images.reference import Digest
 from swarmlet.manager.errors import Ambiguous
@@ -120,7 +120,7 @@ def _may_be_on(node: LocalNode, task_id: str, network: str) -> bool:
     if task is None or network in (DEFAULT_NETWORK, task.template.network_mode):
         return True
     return any(one.network == network for one in task.endpoints) or any(
-        one.network == network for one in node.standalone.amendments.networks_of(task_id)
+        one.network == network for one in node.standalone.overrides.networks_of(task_id)
     )
 
 
@@ -160,7 +160,7 @@ def keyed_ids(node: LocalNode, task: str = "") -> dict[str, str]:
     """
     states = node.supervisor.beginning_with(task)
     own = sorted(
-        (s.id for s in states if node.standalone.tasks.has(s) and not companion_of(s.id)),
+        (s.id for s in states if node.standalone.tasks.has(s) and not sidecar_of(s.id)),
         key=attempt_of,
     )
     latest = {task_of(id_): id_ for id_ in own}
@@ -188,7 +188,7 @@ def find_container(node: LocalNode, reference: str) -> Found:
         raise NoSuch("container", reference)
     local = node.standalone.table
     named = [_by_hand(node, container)] if (container := local.named(name)) else []
-    if (state := node.supervisor.state_of(node.standalone.amendments.named(name))) is not None:
+    if (state := node.supervisor.state_of(node.standalone.overrides.named(name))) is not None:
         return _task_of(node, state)
     if named and "." not in name:
         return named[0]

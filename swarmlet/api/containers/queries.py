@@ -50,7 +50,7 @@ from swarmlet.docker.multiplexing import content_type
 from swarmlet.engine.errors import NoSuch
 from swarmlet.engine.networks.ports import parse_exposed
 from swarmlet.engine.records import BUILT_IN_IDS, Attachment
-from swarmlet.engine.taskids import TASK_ID, attempt_of, companion_of, is_by_key, undotted, with_key
+from swarmlet.engine.taskids import TASK_ID, attempt_of, is_by_key, sidecar_of, undotted, with_key
 from swarmlet.http.exchange import (
     Answer,
     ApiError,
@@ -224,7 +224,7 @@ async def write_found(call: Call, found: Found) -> dict[str, Any]:
 
 
 def _layers_of(found: Found, folder: str) -> tuple[tuple[str, ...], str]:
-    """Its layers, the writable one first, and the overlay's work folder; *folder* is its run's."""
+    """Its layers, the writable one first, and overlayfs' work directory in the run's *folder*."""
     if found.state is None:
         return (), ""
     spec = found.state.spec
@@ -321,13 +321,11 @@ def containers_of_task(node: LocalNode, id_: str, name: str = "") -> list[Contai
     """All that a task has had on this node and that are not removed yet, oldest first.
 
     *id_* is the task's, or that of one of them, which alone is meant then. *name* is that of a
-    companion; "" means the task's own containers.
+    sidecar; "" means the task's own containers.
     """
     # The id of each holds that of its task, which is quicker to see than its annotations.
     found = [state for key, state in node.supervisor.containers.items() if id_ in key]
-    own = [
-        s for s in found if id_ == s.spec.annotations.get(TASK_ID) and companion_of(s.id) == name
-    ]
+    own = [s for s in found if id_ == s.spec.annotations.get(TASK_ID) and sidecar_of(s.id) == name]
     states = own or [s for s in found if id_ == s.id]
     return sorted(states, key=lambda state: (attempt_of(state.id), state.created_at))
 

@@ -31,7 +31,7 @@ from swarmlet.engine.records import (
     ContainerRecord,
     LocalNetwork,
 )
-from swarmlet.engine.taskids import TASK_NAME, companion_of
+from swarmlet.engine.taskids import TASK_NAME, sidecar_of
 from swarmlet.fields.reader import without_empty
 from swarmlet.model.networkoptions import IPVLAN
 from swarmlet.model.subnets import length_of
@@ -500,7 +500,7 @@ def _write_endpoint(
 def _names_of_task(container: Found, attachment: Attachment) -> list[str] | None:
     """On a network of the swarm: the task's name, also after `rename`, its id and its host name."""
     state = container.state
-    if not (container.task and state and attachment.address) or companion_of(container.id):
+    if not (container.task and state and attachment.address) or sidecar_of(container.id):
         return None
     name, host = state.spec.annotations.get(TASK_NAME, container.name), container.config.hostname
     return list(dict.fromkeys(filter(None, (name, container.id[:SHORT_ID], host))))

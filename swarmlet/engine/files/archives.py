@@ -212,13 +212,13 @@ async def send_path(subject: Subject, path: str, send: Send) -> None:
 async def send_root(view: View, send: Send, *, below: str = "", is_last: bool = True) -> None:
     """Send all of *view*. Of a container's disk that is what `docker export` gives.
 
-    In the archive it is the folder *below* if that is given. Not *is_last*: more roots follow.
+    In the archive it is the directory *below* if that is given. Not *is_last*: more roots follow.
     """
     await send_from(view, partial(write_root, view, below, is_last), send)
 
 
 async def send_volume(data: Path, send: Send) -> None:
-    """Send the volume's folder *data* with all that is in it, or raise OSError."""
+    """Send the volume's directory *data* with all that is in it, or raise OSError."""
     view = Folder(str(data))
     await touch([view.path], partial(settle, data))
     await send_from(view, partial(write_volume, view), send)
@@ -287,7 +287,7 @@ async def receive_path(
     keep_kinds: bool,
     user: str = "",
 ) -> None:
-    """Put the archive that *receive* gives piece by piece into the folder *path*.
+    """Put the archive that *receive* gives piece by piece into the directory *path*.
 
     *user* is the container's, by name or number, to whom everything shall belong; without one the
     archive's own owners hold.
@@ -359,5 +359,5 @@ async def _receive(
 
 
 async def pack_changes(subject: Subject) -> PackedChanges:
-    """What differs from the image, each folder before its content."""
+    """What differs from the image, each directory before its content."""
     return await trio.to_thread.run_sync(PackedChanges, subject.disk, limiter=_comparing)

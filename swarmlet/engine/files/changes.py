@@ -1,7 +1,7 @@
 """Compares a container's writable layer with its image, for `diff`, `commit` and builds.
 
-Sync: call it in a worker thread. The upper folder of an overlay holds what is new and what is
-different, a character device 0/0 for what is gone, and marks folders that hide the ones below
+Sync: call it in a worker thread. The upper directory of an overlay holds what is new and what is
+different, a character device 0/0 for what is gone, and marks directories that hide the ones below
 (Documentation/filesystems/overlayfs.rst).
 """
 
@@ -83,7 +83,7 @@ class PackedChanges:
 
 
 def each_change(disk: Stored) -> Iterator[Changed]:
-    """Yield what differs from the image, each folder before its content."""
+    """Yield what differs from the image, each directory before its content."""
     if not os.path.isdir(disk.upper):
         return  # it never ran
     lower = [Path(layer) for layer in reversed(disk.layers)]
@@ -118,11 +118,12 @@ def _changes(
             if (inner := open_entry(folder, name, READ_DIRECTORY)) is None:
                 continue
             try:
-                # Of folders in one another that were made again, only the outermost has the mark.
+                # Of directories in one another that were made again, only the outermost has the
+                # mark.
                 hides = before is not None and (is_remade or _is_opaque(inner, mark))
                 if hides:
                     yield from _hidden(lower, inner, below)
-                # Below a folder that the image lacks there is nothing to look for in its layers.
+                # Below a directory that the image lacks there is nothing to look for in its layers.
                 layers = lower if before is not None else ()
                 yield from _changes(inner, below, layers, depth + 1, mark, hides)
             finally:
@@ -147,7 +148,7 @@ def _without_runtimes(found: Iterator[Changed], has_mtab: bool) -> Iterator[Chan
 
 
 def _hidden(lower: Sequence[Path], folder: int, path: str) -> Iterator[Changed]:
-    """What the image has in a folder that was made again."""
+    """What the image has in a directory that was made again."""
     places = (f"{layer}{path}" for layer in lower)
     names = [sorted_names(p) for p in places if os.path.isdir(p) and not os.path.islink(p)]
     parts = tuple(map(os.fsencode, path[1:].split("/")))
@@ -160,9 +161,9 @@ def _hidden(lower: Sequence[Path], folder: int, path: str) -> Iterator[Changed]:
 
 
 def _mark_of(disk: Stored) -> str:
-    """The attribute that overlayfs marks an opaque folder with in this container.
+    """The attribute that overlayfs marks an opaque directory with in this container.
 
-    The other one says nothing: a folder of the image has both, and when something in it changes,
+    The other one says nothing: a directory of the image has both, and when something in it changes,
     overlayfs copies the one that is not its own like any attribute of a user's.
     """
     return OPAQUE_XATTRS[disk.own_users]

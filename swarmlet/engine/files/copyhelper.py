@@ -2,7 +2,7 @@
 
 The daemon must not have a server's file open. Each of its children, and each thread that takes
 descriptors of its own, would close a duplicate, and FUSE asks the server at every close: with a
-frozen one nothing could be mounted or connected any more. An open folder does no such harm.
+frozen one nothing could be mounted or connected any more. An open directory does no such harm.
 
 Sync: call it in one of the server's threads (fileservers.py).
 """

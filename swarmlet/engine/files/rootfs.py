@@ -113,9 +113,9 @@ class Bind:
 class Stored:
     """A root as it is on the disk: *layers*, base first, below *upper*.
 
-    Without *upper* it is the image alone. *place* is an empty folder to mount at. With *own_users*
-    the container is in a user namespace, where overlayfs has other marks for what is deleted. Not
-    *whole*: it is mounted as earlier releases did (start.py).
+    Without *upper* it is the image alone. *place* is an empty directory to mount at. With
+    *own_users* the container is in a user namespace, where overlayfs has other marks for what is
+    deleted. Not *whole*: it is mounted as earlier releases did (start.py).
     """
 
     layers: tuple[str, ...]
@@ -135,7 +135,7 @@ class Stored:
 
 @dataclass(frozen=True, slots=True)
 class Folder:
-    """A folder of the host's own, such as a volume."""
+    """A directory of the host's own, such as a volume."""
 
     path: str
 
@@ -337,7 +337,7 @@ def mount_root(view: Stored, writes: bool) -> str:
 
 
 def _make_scratch(place: str, *, like: str) -> tuple[str, str, str]:
-    """Return a root, an upper and a work folder in memory; the upper looks as *like* does."""
+    """Return a root, an upper and a work directory in memory; the upper looks as *like* does."""
     found = os.stat(like)
     _mount("tmpfs", place, "tmpfs", 0, "mode=700")
     root, upper, at_work = (f"{place}/{name}" for name in ("root", "upper", "work"))
@@ -378,7 +378,7 @@ def _bind(root: int, bind: Bind) -> None:
 
 
 def _make_target(root: int, path: str, is_folder: bool) -> None:
-    """Make the missing *path*, a folder or an empty file, to mount something at."""
+    """Make the missing *path*, a directory or an empty file, to mount something at."""
     if is_folder:
         make_folders(root, path)
         return
@@ -456,7 +456,7 @@ def set_mode(folder: int, name: str, mode: int) -> None:
 
 @contextmanager
 def parent_of(root: int, path: str) -> Iterator[tuple[int, str]]:
-    """Give the folder that *path* is in, its links followed, and the last name as it stands."""
+    """Give the directory that *path* is in, its links followed, and the last name as it stands."""
     clean = "/" + "/".join(part for part in path.split("/") if part not in ("", "."))
     head, _, name = clean.rpartition("/")
     if name == "..":
@@ -466,7 +466,7 @@ def parent_of(root: int, path: str) -> Iterator[tuple[int, str]]:
 
 
 def make_folders(root: int, path: str) -> None:
-    """Make the folder *path* and those above it that are missing."""
+    """Make the directory *path* and those above it that are missing."""
     made = ""
     for part in filter(None, path.split("/")):
         made = f"{made}/{part}"

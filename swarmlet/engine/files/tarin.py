@@ -1,8 +1,8 @@
-"""A tar stream into a folder of a container: `cp` from outside. And into a volume: its restore.
+"""A tar stream into a directory of a container: `cp` from outside. And into a volume: its restore.
 
 Sync: call it in a worker thread. The archive is a stranger's, and so is the container that it goes
-into: names climb nowhere (tarstream.py), and folders on the way are opened by the kernel below the
-container's root (rootfs.py), whatever links stand there.
+into: names climb nowhere (tarstream.py), and directories on the way are opened by the kernel below
+the container's root (rootfs.py), whatever links stand there.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from swarmlet.images.tarstream import DEPTH_MAX, Blocks, Entry, Kind, Parts, Tar
 ENTRIES_MAX = 2_000_000
 #: Of a volume's backup: as many files as ext4 can have.
 VOLUME_ENTRIES_MAX = 2**32
-#: Folders whose times are remembered until all is in them; those of more are the copy's own.
+#: Directories whose times are remembered until all is in them; those of more are the copy's own.
 FOLDERS_MAX = 20_000
 #: Docker's words, which clients search for.
 MARKED_READ_ONLY = "the mounted volume or container rootfs is marked read-only"
@@ -56,14 +56,14 @@ def extract(
     owner: tuple[int, int] | None = None,
     owners: Owners = HOST_OWNERS,
 ) -> None:
-    """Put what *read* gives into the folder *path* below *root*.
+    """Put what *read* gives into the directory *path* below *root*.
 
-    With *keep_kinds* a folder never takes the place of a file, nor a file a folder's; without
-    it such a folder goes with all that is in it. *owner* is the container's user and group for
+    With *keep_kinds* a directory never takes the place of a file, nor a file a directory's; without
+    it such a directory goes with all that is in it. *owner* is the container's user and group for
     every file; without it the archive's own hold.
 
     Raises:
-        Invalid: the archive is none, or *path* is not a folder.
+        Invalid: the archive is none, or *path* is not a directory.
         Forbidden: the place cannot be written to.
     """
     try:
@@ -77,12 +77,12 @@ def extract(
 def extract_for_build(
     root: int, path: str, read: Callable[[int], bytes], owner: tuple[int, int] | None = None
 ) -> None:
-    """As extract() into a folder that is there, but devices are left out, as in any image."""
+    """As extract() into a directory that is there, but devices are left out, as in any image."""
     _run(_DeviceSkipper(root, path, owner), read)
 
 
 def restore(root: int, read: Callable[[int], bytes]) -> int:
-    """Put the backup of a volume into the folder *root*; return how many devices were left out.
+    """Put the backup of a volume into the directory *root*; return how many devices were left out.
 
     Raises as extract(); Invalid also if the archive lacks its end.
     """
@@ -258,7 +258,7 @@ def _restore_acls(file: int | str, entry: Entry) -> None:
 
 
 def _remove_folder(folder: int, name: str, entry: Entry) -> None:
-    """Remove the folder *name* to make room for *entry*; nothing, if there is a mount in it."""
+    """Remove the directory *name* to make room for *entry*; nothing, if there is a mount in it."""
     for _ in _inside_out(folder, name, entry):
         pass  # it refuses before the first file is gone
     with closing(_inside_out(folder, name, entry)) as found:
@@ -270,7 +270,7 @@ def _remove_folder(folder: int, name: str, entry: Entry) -> None:
 def _inside_out(
     parent: int, name: str, entry: Entry, depth: int = 0
 ) -> Generator[tuple[int, str, bool]]:
-    """Yield all that is in *name*, and then itself: where, its name, and whether it is a folder.
+    """Yield all that is in *name*, and then itself: where, its name, and whether it is a directory.
 
     No link is followed and no mount is entered. Raises Invalid.
     """

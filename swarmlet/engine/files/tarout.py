@@ -1,9 +1,9 @@
 """Files of a container as a tar stream: for `cp`, `export` and `commit`.
 
-Sync: call it in a worker thread. Every file is opened by its name in the folder that it is in,
+Sync: call it in a worker thread. Every file is opened by its name in the directory that it is in,
 links not followed, so what a running container moves about meanwhile leads nowhere else. A file
 that shrinks while it is read is filled up with zeros; one that goes away is left out. Of what the
-kernel makes up (/proc, /sys) and of /dev there are empty folders, as in Docker's archives.
+kernel makes up (/proc, /sys) and of /dev there are empty directories, as in Docker's archives.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ Write = Callable[[bytes], object]
 
 @dataclass(slots=True)
 class TarOut:
-    """Writes one archive, of *unread* (file systems, by st_dev) only the topmost folder's name."""
+    """Writes one archive. Of the file systems *unread* (by st_dev) it has only the mount point."""
 
     write: Write
     owners: Owners = HOST_OWNERS

@@ -44,7 +44,7 @@ def means_target(path: str) -> bool:
 
 
 def first_name(path: str) -> str:
-    """The name that the archive of *path* begins with: "." for a folder's content (`cp a/. …`)."""
+    """The first name in the archive of *path*: "." for a directory's content (`cp a/. …`)."""
     return "." if basename(path.rstrip("/")) == "." else basename(normpath(path)) or "/"
 
 

@@ -69,7 +69,7 @@ KILLED, ENDING_SECONDS = 128 + signal.SIGKILL, 1.0
 CHECKS_MAX = 5
 #: Seconds beyond its timeout for a check's process to be made. After a start of the daemon all
 #: checks are due together, and the zygote makes one process at a time.
-EXEC_PATIENCE = 60.0
+EXEC_TIMEOUT = 60.0
 #: The attribute by which the events of a check differ from those of a user's `exec`.
 OF_CHECK = "swarmlet.healthcheck"
 
@@ -267,9 +267,7 @@ async def ask(
         for action in ("exec_create", "exec_start"):
             tell(f"{action}: {' '.join(process.args)}", **about)
     try:
-        code, output = await run_inside(
-            supervisor, container, process, check.timeout, EXEC_PATIENCE
-        )
+        code, output = await run_inside(supervisor, container, process, check.timeout, EXEC_TIMEOUT)
     finally:
         if tell is not None:
             tell("exec_die", **about, exitCode=str(KILLED if code == -1 else code))
@@ -380,8 +378,8 @@ async def _collect(stream: trio.abc.ReceiveStream, output: bytearray) -> None:
 # What the checks have found of a running container, left for the next daemon.
 #
 # Without it a restart of the daemon would send clients to a task that is not ready, and proxies
-# would drop a healthy container until its next check. The note lies in the container's run folder,
-# so it costs the disk nothing and goes with the container.
+# would drop a healthy container until its next check. The note lies in the container's run
+# directory, so it costs the disk nothing and goes with the container.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -403,13 +401,13 @@ class SavedHealth:
 SAVED_HEALTH = Note("standing", SavedHealth, outlives_boot=False)
 
 
-def keep_standing(supervisor: Supervisor, container: str, standing: SavedHealth) -> None:
-    if standing.ready_since is not None and (state := supervisor.state_of(container)):
-        standing = replace(standing, ready_since=standing.ready_since - _made_at(state))
-    SAVED_HEALTH.leave(supervisor, container, None if standing == SavedHealth() else standing)
+def save_health(supervisor: Supervisor, container: str, saved: SavedHealth) -> None:
+    if saved.ready_since is not None and (state := supervisor.state_of(container)):
+        saved = replace(saved, ready_since=saved.ready_since - _made_at(state))
+    SAVED_HEALTH.leave(supervisor, container, None if saved == SavedHealth() else saved)
 
 
-def recall_standing(supervisor: Supervisor, state: ContainerState) -> SavedHealth:
+def load_health(supervisor: Supervisor, state: ContainerState) -> SavedHealth:
     found = SAVED_HEALTH.read(supervisor, state.id) if state.status.running else None
     if found is not None and found.ready_since is not None:
         return replace(found, ready_since=found.ready_since + _made_at(state))

@@ -89,23 +89,23 @@ def has_own_network(mode: str) -> bool:
 def topology_of(
     records: Iterable[ContainerRecord],
     networks: Mapping[str, LocalNetwork],
-    drafts: Memo | None = None,
+    memo: Memo | None = None,
     managed: Collection[str] = (),
 ) -> LocalTopology:
     """Return what the host's network must have for *records*, the containers that are up.
 
-    *drafts* are of the topology before. In the networks of the containers *managed* is another one
+    *memo* are of the topology before. In the networks of the containers *managed* is another one
     that may change them. A container whose network cannot be is left out, and harms no other.
     """
-    drafts = drafts or Memo()
-    drafts.turn()
+    memo = memo or Memo()
+    memo.turn()
     records = sorted((r for r in records if has_sandbox(r)), key=lambda record: record.id)
     try:
-        return _topology_of(records, networks, drafts, managed)
+        return _topology_of(records, networks, memo, managed)
     except ValueError:
         faults = {r.id: fault for r in records if (fault := fault_of(r, networks))}
         rest = [record for record in records if record.id not in faults]
-        return replace(_topology_of(rest, networks, drafts, managed), faults=faults)
+        return replace(_topology_of(rest, networks, memo, managed), faults=faults)
 
 
 def fault_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> str:
@@ -120,20 +120,20 @@ def fault_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> s
 def _topology_of(
     records: Sequence[ContainerRecord],
     networks: Mapping[str, LocalNetwork],
-    drafts: Memo,
+    memo: Memo,
     managed: Collection[str],
 ) -> LocalTopology:
     attached = [r for r in records if any(a.network in networks for a in r.config.attachments)]
     used = {a.network for r in attached for a in r.config.attachments if a.network in networks}
     return LocalTopology(
         networks=tuple(
-            drafts.make((network.id, "network"), network, partial(_network, network))
+            memo.make((network.id, "network"), network, partial(_network, network))
             for network in sorted(networks.values(), key=lambda network: network.id)
             if network.id in used
-            or drafts.make((network.id, "lasts"), network, partial(_lasts, network))
+            or memo.make((network.id, "lasts"), network, partial(_lasts, network))
         ),
         sandboxes=tuple(
-            drafts.make(r.id, (r.config, own, shared), partial(_sandbox, r, own, shared))
+            memo.make(r.id, (r.config, own, shared), partial(_sandbox, r, own, shared))
             for r in records
             for own, shared in [(_networks_of(r, networks), r.id in managed)]
         ),
@@ -141,10 +141,10 @@ def _topology_of(
             port
             for r in records
             if r.ports
-            for port in drafts.make((r.id, "ports"), r.ports, partial(host_ports, r))
+            for port in memo.make((r.id, "ports"), r.ports, partial(host_ports, r))
         ),
         openings=tuple(one for record in attached for one in openings_of(record, networks)),
-        names=tuple(_names(attached, networks, drafts)),
+        names=tuple(_names(attached, networks, memo)),
     )
 
 
@@ -314,14 +314,14 @@ def _aliases(attached: Iterable[Attachment]) -> Iterator[Alias]:
 
 
 def _names(
-    records: Iterable[ContainerRecord], networks: Mapping[str, LocalNetwork], drafts: Memo
+    records: Iterable[ContainerRecord], networks: Mapping[str, LocalNetwork], memo: Memo
 ) -> Iterator[Name]:
     """A name that several containers of a project have is there once, with the addresses of all."""
     found: dict[tuple[str, str, str], list[Name]] = {}
     for record in records:
         own = _networks_of(record, networks)
         basis, make = (record.name, record.config, own), partial(_own_names, record, own)
-        for one in drafts.make((record.id, "names"), basis, make):
+        for one in memo.make((record.id, "names"), basis, make):
             found.setdefault((one.network, one.name, one.stack), []).append(one)
     for first, *others in found.values():
         if others:

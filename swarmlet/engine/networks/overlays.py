@@ -36,9 +36,9 @@ from swarmlet.network.controller import HostNetwork, NetworkFailed
 logger = logging.getLogger(__name__)
 
 #: Seconds until this node has been told of an address that the managers gave.
-TOLD_PATIENCE = 15.0
+TOLD_TIMEOUT = 15.0
 #: Seconds that the end of a container waits for the managers to take its address back.
-LEAVE_PATIENCE = 2.0
+LEAVE_TIMEOUT = 2.0
 #: Seconds until they are asked again.
 RETRY = 10.0
 #: Seconds of rest before run() looks at all addresses again, for each of them and at most.
@@ -149,10 +149,10 @@ class Overlays:
             asked = replace(asked, network=new.network, swarm=new.swarm)
             id_ = endpoint_id(owner, asked.network)
             mac = await self._ask_for(owner, asked, names)
-        with trio.move_on_after(TOLD_PATIENCE):
+        with trio.move_on_after(TOLD_TIMEOUT):
             return _with_address(asked, await self._host.wait_endpoint(id_, mac))
         raise Refused(
-            f"this node was not told of network {asked.name} within {TOLD_PATIENCE:g} s: see "
+            f"this node was not told of network {asked.name} within {TOLD_TIMEOUT:g} s: see "
             "`swarmlet node ls` on a manager, and try again",
             503,
         )
@@ -190,7 +190,7 @@ class Overlays:
         needed, owner = {a.network for a in attachments}, _owner(container)
         mine = [(id_, e.network) for id_, e in self._told.items() if e.task == owner]
         if ids := [id_ for id_, network in mine if network not in needed]:
-            with trio.move_on_after(LEAVE_PATIENCE):
+            with trio.move_on_after(LEAVE_TIMEOUT):
                 await self._give_back(ids)
 
     async def run(self, reconnect: Reconnect, readdress: Readdress) -> None:
@@ -265,7 +265,7 @@ class Overlays:
                         raise
                     await move(_without_address(record, lost))  # fails if it was chosen with --ip
                     return False  # *record* is out of date
-                with trio.move_on_after(TOLD_PATIENCE):
+                with trio.move_on_after(TOLD_TIMEOUT):
                     await self._host.wait_endpoint(id_, mac)
             except (LocalError, NetworkFailed) as exc:
                 if str(exc) != said:

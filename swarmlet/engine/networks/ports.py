@@ -117,7 +117,7 @@ def publish(
     *reserved* is taken only if it is asked for.
 
     Raises:
-        Taken: a port is in use, or what *check_address* raises for an address of no card here.
+        Taken: a port is in use, or what *check_address* raises for an address of no interface here.
     """
     if wished:
         uses = list(uses)

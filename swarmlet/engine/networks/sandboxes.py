@@ -39,7 +39,7 @@ from swarmlet.util.unusable import UnusableTemplate
 #: Stages of a container that may be about to run.
 COMING = (Stage.FOUND, Stage.STARTING, Stage.WAITING)
 #: Seconds for a network's interface to come or go. A node that is starting makes none yet.
-LINK_PATIENCE = 5.0
+LINK_TIMEOUT = 5.0
 
 
 class Sandboxes:
@@ -59,7 +59,7 @@ class Sandboxes:
         self._overlays = overlays
         self._host = host
         self._supervisor = supervisor
-        self._drafts = Memo()
+        self._memo = Memo()
         self._dropped: set[str] = set()  # containers that wait for their last sandbox to go
         self._is_shown = True
         self._has_links = False  # whether those that networks name were waited for
@@ -93,7 +93,7 @@ class Sandboxes:
             elif container.record.config.network == HOST_NETWORK and not self._has_links:
                 # At boot: its program may listen at the gateway of a bridge with a name.
                 if self._host.local.networks:
-                    with trio.move_on_after(LINK_PATIENCE):
+                    with trio.move_on_after(LINK_TIMEOUT):
                         await self._host.wait_pass()
                 self._has_links = True
             return
@@ -224,7 +224,7 @@ class Sandboxes:
             self.show()
 
     def _managed_by(self, container: Container) -> Container | None:
-        """The container whose network it shares and may change, as a VPN's side car does."""
+        """The container whose network it shares and may change, as a VPN's sidecar does."""
         owner = self._table.owner_of(container)
         if owner is None or not nets.has_sandbox(owner.record):
             return None
@@ -238,7 +238,7 @@ class Sandboxes:
         managed = {owner.id for owner in map(self._managed_by, containers) if owner is not None}
         passing = frozenset(record.id for record in up if recordfiles.is_fleeting(record))
         tasks = [record for record in self._tasks() if record.config.attachments]
-        topology = nets.topology_of([*up, *tasks], self._networks.table, self._drafts, managed)
+        topology = nets.topology_of([*up, *tasks], self._networks.table, self._memo, managed)
         topology = replace(topology, renewed=frozenset(self._dropped))
         self._host.set_local(topology.with_tasks({record.id for record in tasks}), passing)
 
@@ -247,7 +247,7 @@ class Sandboxes:
         before = self._host.local.networks
         self.show()
         if self._host.local.networks != before:
-            with trio.move_on_after(LINK_PATIENCE):
+            with trio.move_on_after(LINK_TIMEOUT):
                 await self._host.wait_pass()
 
     # Namespaces that are shared.

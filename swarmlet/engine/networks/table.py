@@ -448,7 +448,7 @@ class NetworkTable:
         return subnet
 
     def faults(self, references: Iterable[str]) -> dict[str, list[str]]:
-        """Return what this host uses of each network's addresses: a card may have come later."""
+        """Return what this host uses of each network's addresses: it may have new interfaces."""
         # The managers do not know of a host's bridges when they give an overlay its subnets.
         overlays = (HostPrefix(one, f"network {name}") for one, name in self._of_swarm().items())
         used = BySubnet((*self._host.surroundings.networks, *overlays))

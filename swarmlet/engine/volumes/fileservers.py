@@ -30,7 +30,7 @@ from swarmlet.util.waiting import Together, run_until
 
 logger = logging.getLogger(__name__)
 
-#: File systems that must list a folder in time before it is used.
+#: File systems that must list a directory in time before it is used.
 PROBED = ("nfs", "nfs4", "cifs", "smb3", "ceph", "fuse.sshfs", "fuse.glusterfs")
 #: Others with a server, of any subtype. A healthy one may need minutes for a list, as of a bucket.
 UNPROBED = ("fuse", "fuseblk", "virtiofs", "9p", "afs", "lustre", "autofs")
@@ -224,5 +224,5 @@ def _keep(data: bytes, folder: Path) -> str:
     folder.mkdir(mode=0o700, exist_ok=True)
     path = folder / hashlib.sha256(data).hexdigest()
     if not path.exists():
-        write_atomically(path, data, sync=False)  # the run folder is in memory
+        write_atomically(path, data, sync=False)  # the run directory is in memory
     return str(path)

@@ -1,7 +1,7 @@
-"""File systems of volumes: mounted at the volume's folder, and taken away again.
+"""File systems of volumes: mounted at the volume's directory, and taken away again.
 
 Each time by a process of its own (mounthelper.py), since what a server does not answer can only be
-killed: the caller can be cancelled, and waits no longer than PATIENCE.
+killed: the caller can be cancelled, and waits no longer than TIMEOUT.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from swarmlet.util.unusable import BadVolume
 from swarmlet.util.waiting import Together
 
 #: Seconds that a server has to answer, and that the kernel has to let go of one.
-PATIENCE = 30.0
+TIMEOUT = 30.0
 #: Seconds that a killed process usually needs at most; it is not waited for any longer.
 DEATH_SECONDS = 1.0
 #: How a version of NFS is asked for (nfs(5)).
@@ -66,7 +66,7 @@ async def look(what: str, place: Path) -> None:
     """
     looks = _looks.setdefault(place, Together(_failures_at))
     failure: OSError | None = _no_answer()
-    with trio.move_on_after(PATIENCE + DEATH_SECONDS):  # the wait for the look before counts
+    with trio.move_on_after(TIMEOUT + DEATH_SECONDS):  # the wait for the look before counts
         failure = (await looks.ask([place])).get(place)
     if failure is not None:
         reason = failure.strerror or str(failure)
@@ -89,7 +89,7 @@ async def _reached(places: set[Path]) -> dict[Path, None]:
 
 
 def _no_answer() -> TimeoutError:
-    return TimeoutError(errno.ETIMEDOUT, f"no answer within {PATIENCE:g} s")
+    return TimeoutError(errno.ETIMEDOUT, f"no answer within {TIMEOUT:g} s")
 
 
 async def _failures_at(places: set[Path]) -> dict[Path, OSError]:
@@ -102,7 +102,7 @@ async def _failures_at(places: set[Path]) -> dict[Path, OSError]:
 
 
 async def unmount(place: Path) -> None:
-    """Take away all that is mounted at *place*: from here on it is the folder that it was.
+    """Take away all that is mounted at *place*: from here on it is the directory that it was.
 
     Raises OSError.
     """
@@ -125,7 +125,7 @@ def named(name: str, source: FileSystem) -> str:
 
 
 async def _do(what: str, place: Path, *, patience: float = 0.0, **more: Any) -> None:
-    """Have the program do it. Raises OSError; TimeoutError after *patience*, or else PATIENCE."""
+    """Have the program do it. Raises OSError; TimeoutError after *patience*, or else TIMEOUT."""
     asked = json.dumps({"do": what, "place": str(place), **more}).encode()
     root = str(Path(__file__).parents[3])
     process = await trio.lowlevel.open_process(
@@ -139,7 +139,7 @@ async def _do(what: str, place: Path, *, patience: float = 0.0, **more: Any) -> 
     assert process.stdout is not None
     said = b""
     try:
-        with trio.move_on_after(patience or PATIENCE) as scope:
+        with trio.move_on_after(patience or TIMEOUT) as scope:
             with suppress(trio.BrokenResourceError):  # it died, and says why
                 async with process.stdin:
                     await process.stdin.send_all(asked)

@@ -59,7 +59,7 @@ def reach(place: str) -> None:
 
 
 def unmount(place: str) -> None:
-    """Take away all that is mounted at *place*: from here on it is the folder that it was."""
+    """Take away all that is mounted at *place*: from here on it is the directory that it was."""
     while True:
         try:
             # Lazily, since a server that is gone would not let go.

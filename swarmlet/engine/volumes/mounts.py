@@ -44,7 +44,7 @@ logger = logging.getLogger(__name__)
 # Disks of /etc/fstab or of mount units that are not mounted: they are late, or missing.
 #
 # The init does not wait for those with `nofail`, as most disks on USB have it, nor does it start us
-# after the shares of file servers. Whoever came first would find the empty folder below, and a
+# after the shares of file servers. Whoever came first would find the empty directory below, and a
 # database would start without its data.
 
 
@@ -140,7 +140,7 @@ _visits = count(1)
 async def mount_volumes(volumes: Volumes, names: Iterable[str], user: str) -> bool:
     """Have the volumes *names* in their places for *user*, until it leaves them.
 
-    Returns whether one of them is more than a folder: that one has just answered.
+    Returns whether one of them is more than a directory: that one has just answered.
     Raises BadVolume, OSError.
     """
     found = False
@@ -151,7 +151,7 @@ async def mount_volumes(volumes: Volumes, names: Iterable[str], user: str) -> bo
             continue
         found = True
         volumes.ask(name)
-        if source.device.startswith("/"):  # a folder of the host, or an image of a disk
+        if source.device.startswith("/"):  # a directory of the host, or an image of a disk
             await require_disks([source.device])
         async with volumes.turn(name):  # a server that does not answer holds up no other volume
             if not volumes.is_mounted(name):
@@ -181,7 +181,7 @@ async def remove_volume(
     """Remove the volume and return its size. Raises Conflict if it has *users*, NoSuch, OSError.
 
     Whoever holds it, as a backup does, is a user too. What is mounted there stays as it is: only
-    the folder goes.
+    the directory goes.
     """
 
     def check() -> None:
@@ -300,7 +300,7 @@ async def may_wait(volumes: Volumes, record: ContainerRecord) -> bool:
 
 @asynccontextmanager
 async def volume_in_place(volumes: Volumes, name: str, user: str) -> AsyncIterator[Path]:
-    """Within the block the volume is mounted, if it is one of those that are; yields its folder."""
+    """Yield the volume's directory, with its file system mounted if it has one."""
     user = f"{user} #{next(_visits)}"
     try:
         await mount_volumes(volumes, [name], user)
@@ -335,7 +335,7 @@ async def mounted(volumes: Volumes, record: ContainerRecord) -> AsyncIterator[No
 
 
 async def has_binds_to_fill(volumes: Volumes, record: ContainerRecord) -> bool:
-    """Whether a volume that takes the image's files is a folder of the host, and all its volumes
+    """Whether a volume that takes the image's files is a directory of the host, and all its volumes
     can be mounted without waiting for a server or a disk. Raises BadVolume."""
     if not (taking := {point.source for point in record.config.mounts if takes_image(point)}):
         return False
@@ -390,7 +390,7 @@ def sharing_refused(source: str, propagation: str) -> str:
     )
 
 
-# The folders and files of the host that a container binds: there, made, or refused.
+# The directories and files of the host that a container binds: there, made, or refused.
 
 
 async def check_sources(points: Iterable[MountPoint]) -> None:

@@ -1,7 +1,7 @@
 """Parses the options of Docker's volume driver `local`, which name a file system to mount.
 
-Pure. `type`, `device` and `o` are what mount(8) is told; `size` limits a folder. A service's volume
-is read here when the service is made, and on the node by the same code.
+Pure. `type`, `device` and `o` are what mount(8) is told; `size` limits a directory. A service's
+volume is read here when the service is made, and on the node by the same code.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def check_driver(name: str, path: str = "driver") -> None:
 
 
 def read_options(options: Mapping[str, str]) -> FileSystem | None:
-    """Return the file system that *options* name; None for a folder of the node's.
+    """Return the file system that *options* name; None for a directory of the node's.
 
     Raises BadVolume.
     """
@@ -142,7 +142,7 @@ def _fingerprint(password: str, device: str) -> str:
 
 
 def read_size(options: Mapping[str, str]) -> int:
-    """Return the most bytes that the volume's folder may hold; 0: no limit. Raises BadVolume."""
+    """Return the most bytes that the volume's directory may hold; 0: no limit. Raises BadVolume."""
     text = options.get("size", "")
     if not text:
         return 0

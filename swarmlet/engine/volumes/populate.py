@@ -4,7 +4,7 @@ Sync: call it in a worker thread. A power cut leaves all of it or nothing: what 
 copied again, what was whole is moved in.
 
 Several nodes may fill one volume of a server at once, and no lock holds on every such file system.
-So each copies into a folder of its own in COPYING. The first that is whole renames it to COPIED,
+So each copies into a directory of its own in COPYING. The first that is whole renames it to COPIED,
 which only one can; all move that one in, and the other copies are removed.
 
 A copy's name begins with a mark of its host, so that each host knows what it has left behind.
@@ -46,7 +46,7 @@ logger = logging.getLogger(__name__)
 
 #: In a new volume, what its image has for it: half copied, and whole.
 COPYING, COPIED = ".swarmlet-copying", ".swarmlet-copied"
-#: What a node is told when another one has removed a folder, or was first to take a name.
+#: What a node is told when another one has removed a directory, or was first to take a name.
 TAKEN_AWAY = (errno.ENOENT, errno.ESTALE, errno.ENOTEMPTY, errno.EEXIST)
 TRIES_MAX = 10
 #: Volumes that are filled just now: containers that start together need only one copy.
@@ -82,9 +82,9 @@ def with_directory(view: Stored, directory: str, target: str) -> Stored:
 def fill_volume(
     view: View, path: str, volume: Path, go_on: Callable[[], None] = lambda: None, subpath: str = ""
 ) -> None:
-    """Copy what is at *path* of *view* to *subpath* of the folder *volume*, with owners and modes.
+    """Copy *path* of *view* to *subpath* of the directory *volume*, with owners and modes.
 
-    Nothing is done unless that is an empty folder, and *path* is a folder.
+    Nothing is done unless that is an empty directory, and *path* is a directory.
     Raises OSError, and what *go_on* does, which is called before each piece.
     """
     if not subpath:
@@ -169,7 +169,7 @@ def is_empty(data: Path) -> bool:
 
 
 def make_copy(data: Path, write: Callable[[int], None]) -> bool:
-    """Have *write* fill a folder, by its descriptor, for `move_in` to make the volume of.
+    """Have *write* fill a directory, by its descriptor, for `move_in` to make the volume of.
 
     False if another copy was whole first, or anything else has come into the volume. Nothing is
     left of it then, nor after a failure. Raises what *write* does, OSError.
@@ -222,7 +222,7 @@ def _write_copy(data: Path, place: Path, write: Callable[[int], None]) -> bool:
     with _opened(place) as target:
         _dress_like(target, data.stat(), acls_of(data))
         write(target)
-        # Opened again: btrfs lists only the names that a folder had when it was opened.
+        # Opened again: btrfs lists only the names that a directory had when it was opened.
         acls = acls_of(target)
         found, has_files = os.fstat(target), bool(os.listdir(f"/proc/self/fd/{target}"))
     if has_files:
@@ -293,7 +293,7 @@ def _turn_of(data: Path) -> Iterator[None]:
 
 
 class _Links:
-    """Files with several names that were copied below the folder *top*."""
+    """Files with several names that were copied below the directory *top*."""
 
     def __init__(self, top: int) -> None:
         self._top = top
@@ -310,7 +310,8 @@ class _Links:
         if first == (path, name):
             return False
         try:
-            # Not by its path: a container that has the volume may put a link in a folder's place.
+            # Not by its path: a container that has the volume may put a link in a directory's
+            # place.
             folder = open_in(self._top, first[0], PATH_DIRECTORY)
             try:
                 os.link(first[1], name, src_dir_fd=folder, dst_dir_fd=target, follow_symlinks=False)

@@ -157,7 +157,7 @@ def _open_to(data: Path, access: str) -> None:
     """Let others than root write to a volume: all, or a group."""
     found = data.stat()
     if access == ALL and not found.st_mode & 0o007:
-        return  # closed on purpose: PostgreSQL does not start in a folder that is open to all
+        return  # closed on purpose: PostgreSQL does not start in a directory that is open to all
     mode = 0o777 if access == ALL else found.st_mode & 0o7777 | 0o2070
     with suppress(OSError):  # of a server that knows better
         if is_number(access) and found.st_gid != int(access):

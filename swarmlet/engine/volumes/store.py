@@ -1,7 +1,7 @@
 """The volume store: the named volumes of this host, which outlive containers.
 
-Sync: call it in a worker thread. <folder>/<name>/_data is the volume, <folder>/<name>/volume its
-record; one without a record is of an older release, and as good as any.
+Sync: call it in a worker thread. <directory>/<name>/_data is the volume, <directory>/<name>/volume
+its record; one without a record is of an older release, and as good as any.
 
 A volume whose options name a file system is mounted when its first user comes, and unmounted when
 its last one has gone (mounts.py). Its users are the containers that there are; `hold`
@@ -150,7 +150,7 @@ class Volumes:
         self.folder.mkdir(mode=0o711, parents=True, exist_ok=True)
         place = self.folder / name
         place.mkdir(mode=0o711, exist_ok=True)
-        # 0755 whatever the umask is: it is the folder that the container sees.
+        # 0755 whatever the umask is: it is the directory that the container sees.
         self.data(name).mkdir(exist_ok=True)
         self.data(name).chmod(0o755)
         if size := read_size(options):
@@ -191,13 +191,13 @@ class Volumes:
         return False
 
     def file_system(self, name: str) -> FileSystem | None:
-        """What the volume is, if it is not a folder. Raises BadVolume."""
+        """What the volume is, if it is not a directory. Raises BadVolume."""
         if not self._has(name):
             return None
         try:
             record = read_record(self.folder / name / RECORD, VolumeRecord)
         except DamagedRecord as damage:
-            # Its empty folder must not stand in for a server's files.
+            # Its empty directory must not stand in for a server's files.
             raise BadVolume(f"volume {name} cannot be used: {damage}") from damage
         return None if record is None else read_options(record.options)
 

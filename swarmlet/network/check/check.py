@@ -54,7 +54,7 @@ from swarmlet.network.check.probes import (
 )
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.encryption import BEGINS
-from swarmlet.network.helper import HelperFailed, run_errand
+from swarmlet.network.helper import HelperFailed, run_helper
 from swarmlet.network.host import NAMING
 from swarmlet.network.interfaces import is_unplugged, source_toward, way_to
 from swarmlet.network.natpeers import is_detour, needs_detour, place_of
@@ -285,7 +285,7 @@ class NetCheck:
         if not wanted:
             return frozenset()
         try:
-            said = await run_errand("overlay.crosscheck", *map(self._host.path_of, namespaces))
+            said = await run_helper("overlay.crosscheck", *map(self._host.path_of, namespaces))
         except HelperFailed as exc:
             self._fault("", "this host", "kernel", f"its tables cannot be read: {exc}")
             return frozenset()

@@ -21,7 +21,7 @@ from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import leaf_of
 
 #: Seconds for one answer, and how often it is asked for: a busy host may lose one.
-PATIENCE, TRIES = 1.0, 3
+TIMEOUT, TRIES = 1.0, 3
 #: Questions that are under way at a time.
 AT_ONCE = 50
 RESOLVER = "127.0.0.11", 53
@@ -29,7 +29,7 @@ HOST = Path("/proc/self/ns/net")
 REFUSED, SILENT = "refuses", "does not answer"
 STALLED = "takes the connection, then says nothing"
 #: Seconds for a program to notice a connection: a busy one is far slower than its kernel.
-PROGRAM_PATIENCE = 5.0
+PROGRAM_TIMEOUT = 5.0
 #: Hardly a task listens there (RFC 863), so its kernel answers and its program is left alone.
 DISCARD_PORT = 9
 #: Of asm-generic/socket.h: datagrams of IPv4 go without a checksum.
@@ -102,7 +102,7 @@ async def connect(address: str, port: int, *, lines: int = 1, hangs_up: bool = F
     """
     failure = SILENT
     # The kernel asks again by itself, and takes a late answer: on a long line each is.
-    with trio.move_on_after(lines * TRIES * PATIENCE) as waiting:
+    with trio.move_on_after(lines * TRIES * TIMEOUT) as waiting:
         for _ in range(TRIES):
             try:
                 stream = await trio.open_tcp_stream(address, port)
@@ -112,7 +112,7 @@ async def connect(address: str, port: int, *, lines: int = 1, hangs_up: bool = F
                 continue
             with stream.socket, suppress(trio.BrokenResourceError):
                 if hangs_up:
-                    failure, waiting.deadline = STALLED, trio.current_time() + PROGRAM_PATIENCE
+                    failure, waiting.deadline = STALLED, trio.current_time() + PROGRAM_TIMEOUT
                     await stream.send_eof()
                     await stream.receive_some()
             return ""
@@ -124,7 +124,7 @@ async def ping(source: Path, address: IPAddress, *, size_bytes: int = 0) -> bool
     with suppress(OSError):
         async with open_echo(address, source) as echo:
             for _ in range(TRIES):
-                with trio.move_on_after(PATIENCE):
+                with trio.move_on_after(TIMEOUT):
                     await echo.send(size_bytes)
                     await echo.receive()
                     return True
@@ -134,8 +134,8 @@ async def ping(source: Path, address: IPAddress, *, size_bytes: int = 0) -> bool
 async def loses_checksums(source: Path, address: IPAddress) -> bool:
     """Whether datagrams from *source* get to *address* only if they have no checksum.
 
-    The kernel leaves those of TCP and UDP to the network card, and makes that of a ping itself.
-    Some cards, and NAT in Linux, get them wrong inside VXLAN.
+    The kernel leaves those of TCP and UDP to the network interface, and makes that of a ping
+    itself. Some interfaces, and NAT in Linux, get them wrong inside VXLAN.
     """
     if not await _is_refused(source, address, tries=1, has_checksum=False):
         return False  # the container drops such datagrams, which tells nothing
@@ -148,7 +148,7 @@ async def _is_refused(source: Path, address: IPAddress, *, tries: int, has_check
             sock.setsockopt(socket.SOL_SOCKET, SO_NO_CHECK, not has_checksum)
             await sock.connect((str(address), DISCARD_PORT))
             for _ in range(tries):
-                with trio.move_on_after(PATIENCE):
+                with trio.move_on_after(TIMEOUT):
                     await sock.send(b"swarmlet net check")
                     await sock.recv(1)
     except OSError as exc:
@@ -164,7 +164,7 @@ async def answers_arp(source: Path, own: Attachment, address: IPAddress, mac: st
         await sock.bind((own.interface, arp.ETH_P_ARP))
         request = arp.request(sock.getsockname()[4], own.address, address)
         for _ in range(TRIES):
-            with trio.move_on_after(PATIENCE):
+            with trio.move_on_after(TIMEOUT):
                 await sock.sendto(request, arp.to(own.interface, mac))
                 while True:
                     if arp.is_reply_of(await sock.recv(64), address):
@@ -180,7 +180,7 @@ async def resolves(source: Path, name: str, kind: Question) -> bool:
     question += struct.pack("!xHH", kind, 1)
     with suppress(OSError), await _datagram_socket(source, socket.AF_INET) as sock:
         for _ in range(TRIES):
-            with trio.move_on_after(PATIENCE):
+            with trio.move_on_after(TIMEOUT):
                 await sock.sendto(question, RESOLVER)
                 answer = await sock.recv(1 << 12)
                 return answer[:2] == identity and struct.unpack_from("!H", answer, 6)[0] > 0
