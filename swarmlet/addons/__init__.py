@@ -4,4 +4,6 @@ ingress/      an HTTP and HTTPS reverse proxy in front of services
 functions/    a gateway with the API of OpenFaaS
 cri/          the Container Runtime Interface, for a kubelet
 scan/         the packages in an image, and their known vulnerabilities
+
+They reach the daemon only through its API (swarmlet/client), and import none of its packages.
 """

@@ -4,24 +4,19 @@ The problem. People who run containers on a box want to make their images there 
 Dockerfile that they have, and not wait for what did not change.
 
 The life of a build
-    1. builder.py gets the context, a tar, and gives it on to the build's own process as it comes.
-       Work on files is that process's: worker.py has it, process.py is it, and fileops.py has what
-       it does, with copying.py for COPY and ADD and downloads.py for what is elsewhere.
-    2. parser.py takes the Dockerfile apart: directives, instructions, flags, heredocs, each with
-       its place. plan.py finds the stages, and of those the ones that the target needs.
-    3. evaluation.py goes through a stage once it is known what it begins with, and says what each
-       instruction comes to: which command with which variables, which files to which place.
-       instructions.py has their forms, and images/changes.py those that only alter the
-       configuration. Every mistake is found here, before the first step runs.
-    4. solver.py does the steps, stages side by side. It looks in the store (images/builds.py) for
-       one that was done with the same key before. run.py has commands run by the engine in
-       containers like all others; mounts.py has what they see beside their stage, and
-       sshagent.py their way to an SSH agent.
-    5. subrequests.py answers what is only asked of a Dockerfile, and outputs.py gives out the files
-       of an image.
-    6. progress.py has what happens. Docker's clients get it in the form of progress.py, or by
-       BuildKit's protocol from kit/.
-    7. usage.py says what goes of all that builds have left.
+    1. builder.py receives the context, a tar, and passes it on to a worker process that does all
+       work on files. worker.py calls it, process.py is its main loop, and fileops.py has its
+       operations, with copying.py for COPY and ADD and downloads.py for URLs and Git.
+    2. parser.py parses the Dockerfile. plan.py finds the stages that the target needs.
+    3. evaluation.py turns a stage's instructions (instructions.py, images/changes.py) into steps,
+       once bases.py has found its base image. Every mistake is found before the first step runs.
+    4. solver.py runs the steps, stages in parallel, unless the store (images/builds.py) or an
+       imported cache (remotecache.py) has one with the same key (cachekeys.py). run.py runs
+       commands in containers of the engine, with the mounts of mounts.py.
+    5. progress.py has the events that clients get, in Docker's classic stream or through buildkit/.
+       outputs.py exports an image's files.
+
+lint.py and subrequests.py answer questions about a Dockerfile. usage.py serves `df` and `prune`.
 
 What always holds
     - A step's key is made of all that it depends on, and of nothing else: no time of a file.

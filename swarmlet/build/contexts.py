@@ -37,7 +37,7 @@ KEPT_MAX, KEPT_BYTES_MAX = 64, 4 << 30
 #: Bytes of one that is kept: it takes its place on the disk a second time.
 BYTES_MAX = 1 << 30
 #: Seconds for a client to begin the build that it has listed files for.
-PATIENCE = 600.0
+UPLOAD_TIMEOUT = 600.0
 NEW = "new-"
 #: What the attributes of a folder begin with: the kind in its mode, in octal digits.
 FOLDER = b"4"
@@ -157,7 +157,7 @@ class Contexts:
             return False
         if token in self._held:
             return True
-        return path.stat().st_mtime >= time.time() - PATIENCE or not (path / "files").exists()
+        return path.stat().st_mtime >= time.time() - UPLOAD_TIMEOUT or not (path / "files").exists()
 
     def _remove(self, path: Path) -> None:
         self.drop(path.name.removeprefix(NEW))

@@ -24,7 +24,7 @@ lazy from swarmlet.images.downloading import fetch
 lazy from swarmlet.images.proxies import settings
 
 #: Seconds without a byte after which a server is given up.
-PATIENCE = 120.0
+READ_TIMEOUT = 120.0
 #: What Git leaves the history out by.
 ONE_DEEP = "--depth=1"
 #: What Docker calls a file that neither its address nor its target gives a name.
@@ -227,7 +227,7 @@ def download(link: str, folder: Path, checksum: str, target: str) -> str:
 
     try:
         with path.open("xb") as file:
-            headers = fetch(link, write, seconds=PATIENCE)
+            headers = fetch(link, write, seconds=READ_TIMEOUT)
     except FileExistsError:
         raise BuildError(f"{link}: another source has the name {name} as well") from None
     except (OSError, ValueError, RegistryError) as error:

@@ -1,6 +1,6 @@
 """The progress events of a build, and their form in the stream of Docker's classic builder. Pure.
 
-Each API writes it in its own form: Docker's classic stream (progress.py), or for our own command
+Each API writes it in its own form: Docker's classic stream, or for our own command
 line an object a line.
 """
 

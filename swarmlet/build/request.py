@@ -145,15 +145,15 @@ class BuildRequest:
     remote: str = ""
     question: str = ""
     target: str = ""
-    arguments: Mapping[str, str] = field(default_factory=dict)
-    labels: Mapping[str, str] = field(default_factory=dict)
-    annotations: Mapping[str, str] = field(default_factory=dict)
-    index_annotations: Mapping[str, str] = field(default_factory=dict)
+    arguments: Mapping[str, str] = frozendict()
+    labels: Mapping[str, str] = frozendict()
+    annotations: Mapping[str, str] = frozendict()
+    index_annotations: Mapping[str, str] = frozendict()
     no_cache: bool = False
     no_cache_of: tuple[str, ...] = ()
     pull: bool = False
     platforms: tuple[Platform, ...] = ()
-    contexts: Mapping[str, str] = field(default_factory=dict)
+    contexts: Mapping[str, str] = frozendict()
     cache_from: tuple[CachePlace, ...] = ()
     cache_to: tuple[CachePlace, ...] = ()
     network: str = "default"
@@ -163,10 +163,10 @@ class BuildRequest:
     ulimits: tuple[Ulimit, ...] = ()
     limits: Limits = NO_LIMITS
     cgroup_parent: str = ""
-    secrets: Mapping[str, bytes] = field(default_factory=dict, repr=False)
-    agents: Mapping[str, str] = field(default_factory=dict)
+    secrets: Mapping[str, bytes] = field(default=frozendict(), repr=False)
+    agents: Mapping[str, str] = frozendict()
     allowed: tuple[str, ...] = ()
-    logins: Mapping[str, str] = field(default_factory=dict, repr=False)
+    logins: Mapping[str, str] = field(default=frozendict(), repr=False)
     ask_secret: Callable[[str], Awaitable[bytes | None]] | None = None
     ask_login: Callable[[str], Awaitable[str]] | None = None
     ask_agent: Callable[[str, Path], AbstractAsyncContextManager[str]] | None = None

@@ -1,18 +1,19 @@
 """The command line: an HTTP client of the daemon's socket, with Docker's verbs and tables.
 
-The life of a command
-    entry.py     what the console script calls: finds the command in table.py, imports its module
-                 and no other, and reads a plain line by what the command declares
-    declare.py   commands, options and arguments as data, in click's words
-    main.py      click's side, made of the same data: for lines that are not plain, and so for all
-                 that is wrong with one
-    help.py   the texts of --help, made of the same data
-    app.py       the App that holds the client, and the boundary that turns every error into one
-                 line: exit 2 for usage, 1 for the rest
-    run.py   what run, create and exec do
-    output.py    tables, --format, -q; swarmlet/docker/template.py has Go's templates
-    convergence.py  when a service has converged, and the lines that tell                  (pure)
-    watch.py  polls and draws, redrawn on a terminal, plain lines in a pipe
+How a command runs
+    entry.py    the console script: finds the command in table.py, imports only its module, and
+                parses a simple command line by the command's declaration
+    declare.py  commands, options and arguments as data; help.py makes --help of them
+    main.py     hands all other command lines to click, which also reports usage errors
+    app.py      holds the API client, and turns every error into one line and an exit code
+
+Most other files are one command or one group, and are named after it. Several commands share:
+    common.py, flags.py      options and helpers; docker/parsing.py parses the values of flags
+    output.py, terminal.py   tables, --format and -q; colours and progress lines
+    convergence.py, watch.py when a service has converged (pure), and waiting for that
+    deployment.py            shows what stack/apply.py does
+    attach.py, logstream.py  the streams of a container's process, and its logs
+    archives.py, unpacking.py  tar archives to the daemon and from it
 
 What always holds
     - Nothing is decided here: the daemon validates, and its words are shown as they are.

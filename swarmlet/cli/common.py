@@ -11,9 +11,10 @@ lazy import click
 from swarmlet.cli.app import Failure
 from swarmlet.cli.declare import Parsed, option, refused_flag, refused_option
 lazy from swarmlet.client.sync import ClientError, Refused
-lazy from swarmlet.docker.parsing import NANOSECONDS, parse_duration
+lazy from swarmlet.docker.parsing import NANOSECONDS
 lazy from swarmlet.docker.times import parse_moment
 lazy from swarmlet.files.textfiles import decode
+lazy from swarmlet.util.numerals import parse_duration
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ FILES = ":files"
 #: What is in the names of arguments and flags whose value is a file.
 FILE_WORDS = ("FILE", "PATH", "DIR", "SOURCE", "TARGET", "INPUT", "OUTPUT")
 #: For the daemon to answer: nobody waits longer for a proposal.
-PATIENCE_SECONDS = 2
+TIMEOUT_SECONDS = 2
 
 BASH = """\
 _swarmlet() {
@@ -165,7 +165,7 @@ def _names(app: App, metavar: str, current: str) -> Iterable[tuple[str, str]]:
         return [(FILES, "")]
 
     signal.signal(signal.SIGALRM, lambda *_: os._exit(1))
-    signal.alarm(PATIENCE_SECONDS)
+    signal.alarm(TIMEOUT_SECONDS)
     try:
         return [row for kind in kinds for row in NAMES[kind](app.client)]
     finally:

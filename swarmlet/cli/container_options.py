@@ -27,7 +27,6 @@ from swarmlet.docker.parsing import (
     parse_binding,
     parse_cpus,
     parse_device,
-    parse_duration,
     parse_endpoint,
     parse_env_file,
     parse_extra_host,
@@ -43,6 +42,7 @@ from swarmlet.docker.parsing import (
 )
 from swarmlet.docker.units import parse_size
 from swarmlet.files.textfiles import decode
+from swarmlet.util.numerals import parse_duration
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 # The flags of `run`, `create`, `update` and `exec`, as a table, with Docker's names and meanings.
 #
 # What Docker has and we do not is refused by name, here or by the daemon, which says what to do
-# instead. container_options.py makes the body of the API's call of what was given.
+# instead.
 
 
 #: What --help calls the value that each of these reads.

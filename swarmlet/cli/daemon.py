@@ -17,10 +17,12 @@ import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
+lazy import difflib
 
 from swarmlet.cli.app import Failure, Misuse
 from swarmlet.cli.declare import Between, Choice, command, option
 from swarmlet.files.textfiles import decode, slip_in
+lazy from swarmlet import daemon as daemon_package
 
 CONFIG_PATH = Path("/etc/swarmlet/swarmlet.toml")
 CONFIG_BYTES_MAX = 1 << 20
@@ -77,8 +79,6 @@ def read_config(text: str) -> dict[str, Any]:
     for key, value in document.items():
         name = key.replace("-", "_")
         if name not in DEFAULTS:
-            import difflib  # only a mistake needs it
-
             near = difflib.get_close_matches(name, DEFAULTS, n=1)
             known = ", ".join(map(_key, sorted(DEFAULTS)))
             raise ValueError(f"{key}: no such setting; {_hint(near) or f'known are {known}'}")
@@ -361,6 +361,4 @@ def daemon(config: str | None, tlsverify: bool, **options: Any) -> None:
     except ValueError as exc:
         raise Misuse(str(exc)) from None
     # The command line is a client and imports nothing of the daemon otherwise.
-    from swarmlet.daemon import run
-
-    run(**settings)
+    daemon_package.run(**settings)

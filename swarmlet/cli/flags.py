@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from swarmlet.cli.declare import Between, Choice, Parsed
 from swarmlet.docker.parsing import (
-    parse_duration,
     parse_host,
     parse_mount,
     parse_pair,
@@ -16,7 +15,7 @@ from swarmlet.docker.parsing import (
     parse_ulimit,
 )
 from swarmlet.docker.units import parse_size
-from swarmlet.util.numerals import is_number
+from swarmlet.util.numerals import is_number, parse_duration
 lazy from swarmlet.docker.placement import tight_constraint
 lazy from swarmlet.fields.values import plain_path
 

@@ -14,7 +14,8 @@ from swarmlet.cli.app import App, Failure, emit
 from swarmlet.cli.common import for_each, format_option, quiet_option, read_password
 from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import show
-from swarmlet.docker.parsing import parse_duration, parse_pair
+from swarmlet.docker.parsing import parse_pair
+from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.addons.functions.gateway import run
 lazy from swarmlet.cli.wasm import image_of
 lazy from swarmlet.client.interim import FinalResponse

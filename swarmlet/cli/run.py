@@ -38,6 +38,11 @@ from swarmlet.cli.declare import (
 from swarmlet.docker.detachkeys import parse_keys
 from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.plainjson import loads
+lazy from swarmlet.cli.pull import pull, with_tag
+lazy from swarmlet.cli.tasks import in_task_of
+lazy from swarmlet.cli.wasm import image_of
+lazy from swarmlet.client.sync import ClientError, Refused
+lazy from swarmlet.docker.logins import LoginError, Logins
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -103,7 +108,6 @@ def _detach_keys(given: str, *, typed: bool) -> str:
     """
     if given or not typed:
         return given
-    from swarmlet.docker.logins import LoginError, Logins
 
     try:
         file = Logins()
@@ -121,11 +125,7 @@ def _make(
     app: App, image: str, command: tuple[str, ...], options: Mapping[str, Any]
 ) -> tuple[str, dict[str, Any]]:
     """Make a container, of an image that is pulled if it must be; return its id and its body."""
-    from swarmlet.client.sync import ClientError
-
     if image.endswith(".wasm"):
-        from swarmlet.cli.wasm import image_of
-
         try:
             image = image_of(app, image)
         except (ClientError, Failure) as exc:
@@ -151,8 +151,6 @@ def create_container(
 
 def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, Any]) -> Any:
     """Raises Failure, ClientError."""
-    from swarmlet.client.sync import Refused
-
     query = {"name": options["name"], "platform": options["platform"], "strict": "1"}
     if options["pull"] == "always":
         _pull(app, image, options)
@@ -161,7 +159,6 @@ def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, An
     except Refused as exc:
         if exc.status != 404 or options["pull"] == "never" or "No such image" not in str(exc):
             raise
-    from swarmlet.cli.pull import with_tag
 
     progress(f"Unable to find image {with_tag(image)!r} locally")
     _pull(app, image, options)
@@ -170,8 +167,6 @@ def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, An
 
 def start_container(app: App, id_: str) -> None:
     """Raises Failure with a shell's exit code."""
-    from swarmlet.client.sync import ClientError
-
     try:
         app.client.post(f"/containers/{id_}/start")
     except ClientError as exc:
@@ -179,8 +174,6 @@ def start_container(app: App, id_: str) -> None:
 
 
 def _pull(app: App, image: str, options: Mapping[str, Any]) -> None:
-    from swarmlet.cli.pull import pull  # most containers need none
-
     pull(app, image, platform=options["platform"] or "", quiet=options["quiet"], out=progress)
 
 
@@ -248,8 +241,6 @@ class Follower:
 
 def _exit_code(pieces: Iterator[bytes]) -> int:
     """What the answer to `wait` says at its end."""
-    from swarmlet.client.sync import ClientError
-
     try:
         return int(loads(b"".join(pieces))["StatusCode"])
     except (ClientError, ValueError, KeyError) as exc:
@@ -265,8 +256,6 @@ def execute(
     keys: str = "",
 ) -> int:
     """Run a further command in a container; return its exit code."""
-    from swarmlet.cli.tasks import in_task_of
-
     check_keys(keys)
     detach, terminal, interactive = options["detach"], options["tty"], options["interactive"]
     if not detach:

@@ -41,7 +41,6 @@ if TYPE_CHECKING:
     from typing import Any
 
 
-_SHOW = "swarmlet.cli.service_show"
 #: The words of --mode, and the API's.
 MODES = {
     "replicated": "Replicated",

@@ -22,8 +22,9 @@ from swarmlet.cli.declare import (
 from swarmlet.cli.output import label_fields, parse_time, show
 from swarmlet.cli.terminal import Meter
 from swarmlet.client.sync import Refused
-from swarmlet.docker.parsing import parse_duration, parse_pair
+from swarmlet.docker.parsing import parse_pair
 from swarmlet.docker.units import human_age
+from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.cli.convergence import rotation_lines
 lazy from swarmlet.cli.watch import watch_rotation
 

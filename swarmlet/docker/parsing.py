@@ -12,7 +12,6 @@ lazy from decimal import Decimal
 
 from swarmlet.docker.units import NO, YES, parse_size
 from swarmlet.util.numerals import is_number
-from swarmlet.util.numerals import parse_duration as parse_duration
 lazy from swarmlet.docker.placement import spread_faults
 
 TYPE_CHECKING = False

@@ -10,14 +10,12 @@ services or the wire: a peer is a `BlobSource`, what must stay is a set of pinne
 The life of an image
 --------------------
 
-    ingest.py    comes in: a root file system is imported, an archive loaded, a digest fetched
-    blobs.py     each blob is summed while it is written, fsynced, and only then has its name
-    catalogfile.py   the manifest is read, the host's platform chosen, the configuration checked
-    catalog.py   the image gets into the catalog, with its names; index.json is written
-    layers.py    the first container needs it: each layer is unpacked once, by chain id; while it
-                 comes, if a container waits for it (blobs.py)
-    store.py     peers read its blobs; pins keep it; without pin and tag it is collected, unless a
-                 user brought it without one
+    ingest.py       it comes in: from a root file system, an archive, a peer or a registry (pull.py)
+    blobs.py        each blob is hashed while it is written, synced, and only then gets its name
+    catalogfile.py  the manifest is read, the platform chosen, and the image added to catalog.py
+    unpacker.py     when a container first needs it, each layer is unpacked once (layers.py)
+    store.py        peers read its blobs, and pins keep it. Without a pin or a tag garbage.py
+                    removes it, unless a user brought it without one
 
 A tag is resolved once, where the service is created; what travels in specs is the digest of the
 manifest (or of the index, where nodes of several platforms each take their own from it). What
@@ -40,13 +38,11 @@ Invariants
 Files
 -----
 
-Pure: reference.py (names), document.py (strangers' JSON), manifest.py, config.py, changes.py
-(`--change`), shellwords.py, catalog.py, platforms.py, catalog.py (index.json), tarstream.py,
-compression.py.
-Sync, in worker threads: files.py, blobs.py, blobs.py, extract.py, unpack.py, layers.py,
-catalogfile.py, archive.py.
-Trio: transfer.py, ingest.py, export.py, unpacker.py, catalogfile.py, builds.py, store.py, peers.py;
-registry.py, endpoint.py, auth.py and http.py, imported when a registry is needed.
+Formats (pure): reference.py, manifest.py, config.py, document.py, tarstream.py, compression.py.
+The disk (in worker threads): blobs.py, layers.py, unpack.py, extract.py, archive.py.
+The store (Trio): store.py, with transfer.py, ingest.py, export.py, builds.py, hosted.py, peers.py.
+Registries (loaded on first use): registry.py, pull.py, push.py, lookup.py, auth.py, endpoint.py.
+The HTTP client for the internet: http.py, with proxies.py, tunnels.py and downloading.py.
 
 Where we differ
 ---------------

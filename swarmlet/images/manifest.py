@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import field, replace
+from dataclasses import replace
 from typing import Any
 
 from swarmlet.fields.reader import Field
@@ -80,7 +80,7 @@ class Descriptor:
     size: int
     media_type: str
     platform: Platform | None = None
-    annotations: Mapping[str, str] = field(default_factory=dict)
+    annotations: Mapping[str, str] = frozendict()
     #: Where a layer is that its registry may not give out.
     urls: tuple[str, ...] = ()
 
@@ -92,7 +92,7 @@ class Manifest:
     config: Descriptor
     layers: tuple[Descriptor, ...]
     media_type: str = OCI_MANIFEST
-    annotations: Mapping[str, str] = field(default_factory=dict)
+    annotations: Mapping[str, str] = frozendict()
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +101,7 @@ class Index:
 
     manifests: tuple[Descriptor, ...]
     media_type: str = OCI_INDEX
-    annotations: Mapping[str, str] = field(default_factory=dict)
+    annotations: Mapping[str, str] = frozendict()
 
 
 def decode_manifest_untrusted(data: bytes, media_type: str | None = None) -> Manifest | Index:

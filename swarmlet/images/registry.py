@@ -66,11 +66,11 @@ ACCEPT = ", ".join(sorted(INDEXES | MANIFESTS))
 #: A request is tried so often, with pauses that double (seconds), when trying may help.
 ATTEMPTS_MAX = 4
 #: Seconds that a mirror has to say what a tag means, before the next one is asked.
-MIRROR_PATIENCE = 4.0
+MIRROR_TIMEOUT = 4.0
 #: A blob that breaks off is asked for so often without getting further; its beginning is kept.
 RESUMES_MAX = 8
 #: Seconds for which a registry is tried that went away in the middle of a pull.
-RETURN_PATIENCE = 45.0
+RETURN_TIMEOUT = 45.0
 PAUSE = 0.5
 PAUSE_MAX = 30.0
 TOO_MANY = 429
@@ -122,7 +122,7 @@ class Registry:
             HUB if name == DEFAULT_REGISTRY else name,
             policy,
             way_out=LOAD_IT if reference.repository and not scopes else "",
-            connect_timeout=MIRROR_PATIENCE if host else CONNECT_TIMEOUT,
+            connect_timeout=MIRROR_TIMEOUT if host else CONNECT_TIMEOUT,
         )
         self._host, self._client = self._endpoint.host, self._endpoint.client
         self._rng = rng or random.Random()
@@ -259,7 +259,7 @@ class Registry:
         self, stack: AsyncExitStack, path: str, headers: Mapping[str, str]
     ) -> Response:
         """It has just answered, so it is waited for: a mobile line takes a while to come back."""
-        until = trio.current_time() + RETURN_PATIENCE
+        until = trio.current_time() + RETURN_TIMEOUT
         while True:
             try:
                 return await stack.enter_async_context(self.ask("GET", path, headers))
@@ -496,13 +496,13 @@ async def _ask_mirrors[T](
 ) -> T | None:
     for source in sources[:-1]:
         try:
-            with trio.fail_after(MIRROR_PATIENCE):
+            with trio.fail_after(MIRROR_TIMEOUT):
                 if answer := await ask(source):
                     return answer
         except (ImageNotFound, BlobNotFound) as error:
             logger.info("mirror skipped source=%s reason=%s", source, error)
         except (RegistryError, trio.TooSlowError) as error:
             sources.remove(source)
-            reason = str(error) or f"no answer in {MIRROR_PATIENCE:g} s"
+            reason = str(error) or f"no answer in {MIRROR_TIMEOUT:g} s"
             logger.info("mirror skipped source=%s reason=%s", source, reason)
     return None

@@ -17,7 +17,7 @@ lazy from swarmlet.images import registry
 lazy from swarmlet.images.credentials import decode_credentials_untrusted
 
 #: Seconds that a registry has for its answer, beyond those of its mirrors.
-REGISTRY_PATIENCE = 10.0
+REGISTRY_TIMEOUT = 10.0
 #: Seconds for which one that let us wait is not asked again: a stack has many services, and
 #: docker's client asks once itself before it creates each of them.
 REMEMBERED = 10.0
@@ -62,7 +62,7 @@ class Tags:
                 if silence.has_mirror and (found := await registry.resolve_by_mirrors(sources)):
                     return found
                 raise RegistryUnavailable(silence.why)
-            patience = REGISTRY_PATIENCE + registry.MIRROR_PATIENCE * (len(sources) - 1)
+            patience = REGISTRY_TIMEOUT + registry.MIRROR_TIMEOUT * (len(sources) - 1)
             try:
                 with trio.move_on_after(patience):
                     return await registry.resolve_by_first(sources)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import field, replace
+from dataclasses import replace
 from enum import Enum
 from typing import TypeAlias
 
@@ -80,7 +80,7 @@ class Entry:
     gid: int
     mtime_ns: int
     link: bytes = b""
-    xattrs: Mapping[str, bytes] = field(default_factory=dict)
+    xattrs: Mapping[str, bytes] = frozendict()
     is_whiteout: bool = False  # the character device 0:0, which is overlayfs's mark and no device
 
     @property

@@ -287,10 +287,8 @@ class Fetcher:
             def opened(offset: int) -> AbstractAsyncContextManager[BlobStream]:
                 nonlocal kept
                 kept = offset
-                # A source that was written for the first release takes no urls.
-                more = {"urls": blob.urls} if blob.urls else {}
                 return source.open_blob(
-                    blob.digest, offset=offset, media_type=blob.media_type, **more
+                    blob.digest, offset=offset, media_type=blob.media_type, urls=blob.urls
                 )
 
             try:

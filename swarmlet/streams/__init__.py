@@ -1,17 +1,13 @@
 """Streams of bytes, whoever is at their ends: to take connections, to encrypt, to join two.
 
-The problem. A daemon that is in no swarm serves its API, hands on what containers say, and needs
-nothing of certificates, gossip or Raft for it. So what the port between nodes (transport/) and the
-doors for clients (api/, ingress/) have in common is here, and loads none of that.
+The port between nodes (transport/), the API and the add-ons all use this. It loads nothing of
+certificates, gossip or Raft, which a daemon outside of a swarm does not need.
 
-The life of a connection
-    tcp.py  takes it from the kernel, and survives that there are no file descriptors left
-    tls.py        encrypts it, made for many small messages
-    splice.py   carries bytes between it and another one until both have ended
-    writer.py     writes to it for several tasks, any of which may be cancelled
-    tcp.py    notices that the other end has closed it, while all is quiet
-    tcp.py    asks the kernel how far the other end is
-    addresses.py  writes where it goes as text
+    tcp.py        accepts connections, notices hangups and dead peers, and reads TCP_INFO
+    tls.py        TLS that is fast for many small messages
+    splice.py     copies bytes between two streams until both have ended
+    writer.py     writes to one stream for several tasks, any of which may be cancelled
+    addresses.py  addresses as text
 
 What always holds
     Nothing here knows who is at the other end, or why.

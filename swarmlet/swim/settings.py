@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import field
 
 from swarmlet.swim.config import AUTO, LAN, PRESETS, TICK, Config, configure
 from swarmlet.util.records import dataclass
@@ -49,7 +48,7 @@ class Settings:
     """What holds on this node, and what it comes from."""
 
     preset: str = "lan"
-    knobs: Mapping[str, int] = field(default_factory=dict)  # set over the preset's
+    knobs: Mapping[str, int] = frozendict()  # set over the preset's
     config: Config = LAN
 
     def origin(self, name: str) -> str:

@@ -15,7 +15,7 @@ import trio
 
 #: Threads for long work: as many as begin at once, the seconds after which one more does if none
 #: has ended, and the most.
-LONG_AT_ONCE, LONG_PATIENCE, LONG_MAX = 8, 0.05, 256
+LONG_AT_ONCE, LONG_TIMEOUT, LONG_MAX = 8, 0.05, 256
 #: Tasks of a crowd that go on in one round of the loop.
 CROWD_AT_ONCE = 16
 #: Of tcp(7).
@@ -360,7 +360,7 @@ class _GrowingPool:
         if self._running >= LONG_AT_ONCE:
             # Each has a deadline of its own: to pass one on along the line would take a turn of the
             # loop for each, and turns are long when hundreds wait.
-            with trio.move_on_after(LONG_PATIENCE * (len(self._line) + 1)):
+            with trio.move_on_after(LONG_TIMEOUT * (len(self._line) + 1)):
                 await self._line.park()
         self._running += 1
         try:

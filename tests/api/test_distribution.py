@@ -30,6 +30,7 @@ from swarmlet.images.push import push
 from swarmlet.images.reference import digest_of, parse_reference
 from swarmlet.images.registry import Registry as Client
 from swarmlet.images.store import ImageStore
+from tests.images.fakesource import FakeSource
 from tests.images.making import (
     describe,
     make_image,
@@ -40,7 +41,6 @@ from tests.images.making import (
     tar_of,
 )
 from tests.images.registries import Fault, faulty_proxy
-from tests.images.shelf import HostedManifests
 
 pytestmark = pytest.mark.level5
 
@@ -233,7 +233,7 @@ async def test_an_index_that_another_node_has_gets_a_tag_here(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     index = make_index((ARM, "arm64"))
-    found = {"shop": Repository({}, [HostedManifests(index.blobs)]), "new": Repository()}
+    found = {"shop": Repository({}, [FakeSource(index.blobs)]), "new": Repository()}
     monkeypatch.setattr(Alone, "names", AsyncMock(return_value=["shop"]))
     monkeypatch.setattr(Alone, "find", AsyncMock(side_effect=found.get))
     store = await new_store(tmp_path)
@@ -258,9 +258,7 @@ async def test_a_dead_node_is_waited_for_once_however_many_repositories_it_has(
 
     def find(name: str) -> Repository:
         (dead,) = read_nodes_untrusted([{"ID": "2", "Name": "h2", "Addr": "127.0.0.1", "Port": 1}])
-        return Repository(
-            {}, [HostedManifests(ARM.blobs) if name == "c" else PeerSource(dead, dial)]
-        )
+        return Repository({}, [FakeSource(ARM.blobs) if name == "c" else PeerSource(dead, dial)])
 
     monkeypatch.setattr(Alone, "names", AsyncMock(return_value=["a", "b", "c"]))
     monkeypatch.setattr(Alone, "find", AsyncMock(side_effect=find))
@@ -275,7 +273,7 @@ async def test_an_attestation_is_found_wherever_its_index_is_served(
     """BuildKit may give it a subject, but lists it in the image's own index."""
     attestation = referrer_of(IMAGE)
     index, path = index_of(attestation), f"shop/manifests/{digest_of(attestation)}"
-    other = HostedManifests({digest_of(one): one for one in (index, attestation)})
+    other = FakeSource({digest_of(one): one for one in (index, attestation)})
     found = Repository({"1": Descriptor(digest_of(index), len(index), OCI_INDEX)}, [other])
     monkeypatch.setattr(Alone, "find", AsyncMock(return_value=found))
     store = await new_store(tmp_path)
@@ -289,14 +287,14 @@ async def test_an_index_that_was_pulled_for_one_platform_has_yet_to_be_pushed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = await new_store(tmp_path)
-    await store.fetch(INDEX.digest, HostedManifests(INDEX.blobs))
+    await store.fetch(INDEX.digest, FakeSource(INDEX.blobs))
     tagged = Repository({"1": store.find(INDEX.digest).target})
     async with served(store) as port:
         for found, status in (
             (Repository(), 404),
             (ApiError(503, "no leader"), 200),
             (tagged, 200),  # though the node that has the rest is down
-            (Repository({}, [HostedManifests(INDEX.blobs)]), 200),
+            (Repository({}, [FakeSource(INDEX.blobs)]), 200),
         ):
             monkeypatch.setattr(Alone, "find", AsyncMock(side_effect=[found]))
             assert await status_of(port, "HEAD", f"shop/manifests/{INDEX.digest}") == status

@@ -99,7 +99,7 @@ async def test_a_context_goes_whose_build_never_came_to_its_steps(yard, monkeypa
         with pytest.raises(BuildError, match="Dockerfile"):
             await yard.builder.build(BuildRequest(staged=token), context(), AsyncMock())
     else:
-        monkeypatch.setattr(contexts, "PATIENCE", -1.0)
+        monkeypatch.setattr(contexts, "UPLOAD_TIMEOUT", -1.0)
     await yard.builder.prune()
     assert not list(yard.folder.glob("build/contexts/*"))
 

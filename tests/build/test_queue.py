@@ -12,7 +12,7 @@ from swarmlet.build.builder import Builder
 
 async def test_its_files_stay_for_as_long_as_it_waits(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("swarmlet.build.builder.BUILDS_MAX", 0)
-    monkeypatch.setattr("swarmlet.build.contexts.PATIENCE", -60)
+    monkeypatch.setattr("swarmlet.build.contexts.UPLOAD_TIMEOUT", -60)
     builder = Builder(Mock(), Mock(), tmp_path, Mock())
     token, _ = builder.contexts.stage("shop", b"")
 

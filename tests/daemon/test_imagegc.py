@@ -13,8 +13,8 @@ from swarmlet.daemon import imagegc
 from swarmlet.http.exchange import ApiError
 from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.store import ImageStore
+from tests.images.fakesource import FakeSource
 from tests.images.making import make_image, oci_archive, stream, tar_of
-from tests.images.shelf import HostedManifests
 from tests.lab import eventually
 
 
@@ -107,7 +107,7 @@ async def test_a_host_in_no_swarm_keeps_its_images_and_clears_its_registry(
         for digest, data in image.blobs.items():
             await store.ingest(digest, len(data), stream(data))
         await store.shelf.put("shop", "1", image.manifest, OCI_MANIFEST)
-    await store.fetch(fetched.digest, HostedManifests(fetched.blobs))
+    await store.fetch(fetched.digest, FakeSource(fetched.blobs))
     await store.uploads.append(await store.uploads.begin(), stream(b"half a layer"))
     for age in ("hosted.UNTAGGED_AGE", "store.ORPHAN_AGE", "hosted.IDLE_MAX"):
         monkeypatch.setattr(f"swarmlet.images.{age}", -5.0)
@@ -133,7 +133,7 @@ async def test_on_a_full_disk_images_with_a_tag_go_last(
     old, new, pulled = (make_image(tar_of((name, b"1"))) for name in "abc")
     for image in (old, new):
         await store.load(stream(oci_archive(image, "shop:1")))
-    await store.fetch(pulled.digest, HostedManifests(pulled.blobs), reference="db:1", by_hand=True)
+    await store.fetch(pulled.digest, FakeSource(pulled.blobs), reference="db:1", by_hand=True)
     around: Any = Around()
     around.pins, prune = [], AsyncMock(side_effect=OSError("no room for the list of steps"))
     if filler == "other files":
@@ -160,7 +160,7 @@ async def test_a_full_node_without_a_manager_loses_its_build_cache_and_no_image(
     store = ImageStore(tmp_path)
     await store.open()
     copy = make_image(tar_of(("a", b"1")))
-    await store.fetch(copy.digest, HostedManifests(copy.blobs))
+    await store.fetch(copy.digest, FakeSource(copy.blobs))
     monkeypatch.setattr("swarmlet.images.eviction._free", AsyncMock(return_value=0.0))
     monkeypatch.setattr(imagegc, "LOOK_INTERVAL", 0.005)
     around: Any = Around()

@@ -29,8 +29,8 @@ from swarmlet.model import (
     Role,
     Sidecar,
 )
+from tests.images.fakesource import FakeSource
 from tests.images.making import make_image, oci_archive, stream, tar_of
-from tests.images.shelf import HostedManifests
 from tests.manager.leading import lead
 from tests.manager.world import World, service_spec, with_task
 
@@ -301,7 +301,7 @@ async def test_a_node_that_is_down_is_not_asked_what_an_image_runs_on(tmp_path: 
     for name in ("n2", "n3"):
         leadership.observations.hold_images(NodeId(name), [HeldImage(image.digest)])
     images = Mock(store=store, has=lambda _: False)
-    images.sources_of.return_value = [HostedManifests(image.blobs)]
+    images.sources_of.return_value = [FakeSource(image.blobs)]
     pinner = ImagePinner(store, lambda: leadership)
     sharing = NodeSharing(Mock(agent=Mock(images=images)), pinner, leadership)
     assert await sharing.runs_on(f"localhost/web@{image.digest}", "") == {"arm64"}

@@ -15,7 +15,6 @@ from swarmlet.docker import parsing
 from swarmlet.docker.parsing import (
     complete_variable,
     parse_cpus,
-    parse_duration,
     parse_env_file,
     parse_extra_host,
     parse_host,
@@ -26,6 +25,7 @@ from swarmlet.docker.parsing import (
     parse_ulimit,
 )
 from swarmlet.docker.units import parse_size
+from swarmlet.util.numerals import parse_duration
 
 
 @pytest.mark.parametrize(

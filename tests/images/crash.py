@@ -22,6 +22,7 @@ import trio
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.store import ImageStore
+from tests.images.fakesource import FakeSource
 from tests.images.making import (
     digest_of,
     directory,
@@ -31,7 +32,6 @@ from tests.images.making import (
     symlink,
     tar_of,
 )
-from tests.images.shelf import HostedManifests
 
 #: Python's audit events of system calls that change names or attributes (sys.addaudithook).
 CHANGES = {
@@ -72,7 +72,7 @@ async def work(root: Path, acknowledge: Callable[[str], object]) -> None:
     acknowledge("loaded")
     await store.tag("loaded", "also")
     acknowledge("tagged")
-    await store.fetch(FETCHED.digest, HostedManifests(FETCHED.blobs))
+    await store.fetch(FETCHED.digest, FakeSource(FETCHED.blobs))
     acknowledge("fetched")
     await store.unpack(FETCHED.digest)
     await store.remove("loaded")

@@ -31,8 +31,8 @@ from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import UNPACKING_MAX
 from swarmlet.images.unpack import Readable
 from tests.damage import DAMAGES, damage
+from tests.images.fakesource import FakeSource
 from tests.images.making import digest_of, make_image, oci_archive, stream, tar_of
-from tests.images.shelf import HostedManifests
 
 LONG = tar_of(("a", bytes(DOCUMENT_BYTES_MAX)))
 
@@ -59,7 +59,7 @@ async def test_rotten_blob_is_never_served_whole(store: ImageStore, tmp_path: Pa
     assert len(received) < len(layer)
     assert not store.has(digest)
     assert not store.is_complete(image.digest)
-    await store.fetch(image.digest, HostedManifests(image.blobs))
+    await store.fetch(image.digest, FakeSource(image.blobs))
     assert store.is_complete(image.digest)
     assert store.resolve("x:1").references == ("x:1",)
 
@@ -120,7 +120,7 @@ async def test_rotten_configuration_takes_its_image_along(
     again = ImageStore(tmp_path / "images")
     await again.open()
     assert [found.digest for found in again.images()] == [other.digest]
-    shelf = HostedManifests(image.blobs)
+    shelf = FakeSource(image.blobs)
     await again.fetch(image.digest, shelf)
     assert [digest for digest, _ in shelf.asked] == [image.id]
     assert again.config(image.digest).argv == ("/bin/sh",)
@@ -204,7 +204,7 @@ async def test_images_can_be_removed_from_a_full_disk(
     store: ImageStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str, stays_full: bool
 ) -> None:
     image, used = make_image(tar_of(("a", b"1"))), make_image(tar_of(("b", b"2")))
-    await store.fetch(image.digest, HostedManifests(image.blobs), reference="x:1")
+    await store.fetch(image.digest, FakeSource(image.blobs), reference="x:1")
     await store.load(stream(oci_archive(used, "y:1", "y:2")))
 
     def write(path: Path, data: bytes) -> None:

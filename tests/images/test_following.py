@@ -15,9 +15,9 @@ from swarmlet.images.peers import complete_image
 from swarmlet.images.reference import Digest, digest_of
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import BlobStream, Take
+from tests.images.fakesource import FakeSource
 from tests.images.making import MadeImage, directory, make_image, tar_of
 from tests.images.making import stream as stream_of
-from tests.images.shelf import HostedManifests
 from tests.lab import eventually
 
 FIRST = tar_of(directory("etc"), ("etc/first", b"1" * 3000), ("last", b"2" * 9000))
@@ -38,7 +38,7 @@ async def store(tmp_path: Path) -> ImageStore:
     return store
 
 
-class Halting(HostedManifests):
+class Halting(FakeSource):
     """Gives half of each layer, and the rest when *half* has come to an end."""
 
     def __init__(self, image: MadeImage, half: Callable[[bytes], Awaitable[object]]) -> None:
@@ -100,7 +100,7 @@ async def test_source_that_breaks_off_or_lies_leaves_the_rest_to_the_next(
 
     lies = {digest: data.replace(b"3", b"4") for digest, data in image.blobs.items()}
     lies[image.digest] = image.manifest
-    sources = Halting(image, fail), HostedManifests(lies), HostedManifests(image.blobs)
+    sources = Halting(image, fail), FakeSource(lies), FakeSource(image.blobs)
     await store.fetch(image.digest, *sources, unpacks=True)
     upper, lower = await store.unpack(image.digest)
     assert (lower / "last").read_bytes() == b"2" * 9000
@@ -128,7 +128,7 @@ async def test_layers_that_are_not_kept_are_written_once(
 ) -> None:
     noise = random.Random(1).randbytes(3 << 20)  # more than a pipe holds
     image = make_image(FIRST, tar_of(("noise", noise)), compress=compress)
-    shelf = HostedManifests(image.blobs)
+    shelf = FakeSource(image.blobs)
     await store.fetch(image.digest, shelf, reference="shop:1", unpacks=True, is_kept=False)
     assert stored_bytes(tmp_path) < 10_000
 
@@ -154,9 +154,9 @@ async def test_layers_that_are_not_kept_come_from_who_does_not_lie(
     async def fail(_: bytes) -> None:
         raise trio.BrokenResourceError("the cable")
 
-    lie = HostedManifests({digest_of(FIRST): FIRST.replace(b"2", b"4")})
-    endless = HostedManifests({digest_of(FIRST): FIRST + bytes(4 << 20)})
-    sources = Halting(image, fail), lie, endless, HostedManifests(image.blobs)
+    lie = FakeSource({digest_of(FIRST): FIRST.replace(b"2", b"4")})
+    endless = FakeSource({digest_of(FIRST): FIRST + bytes(4 << 20)})
+    sources = Halting(image, fail), lie, endless, FakeSource(image.blobs)
     await store.fetch(image.digest, *sources, unpacks=True, is_kept=False)
     assert not store.has(digest_of(FIRST))
     assert (store.layers(image.digest)[1] / "last").read_bytes() == b"2" * 9000
@@ -165,9 +165,7 @@ async def test_layers_that_are_not_kept_come_from_who_does_not_lie(
 async def test_to_wait_for_a_layer_does_not_store_those_before_it(
     store: ImageStore, image: MadeImage
 ) -> None:
-    shelf = HostedManifests(
-        {digest: data for digest, data in image.blobs.items() if data != SECOND}
-    )
+    shelf = FakeSource({digest: data for digest, data in image.blobs.items() if data != SECOND})
     with pytest.raises(BlobNotFound):
         await store.fetch(image.digest, shelf, unpacks=True, is_kept=False)
     shelf.blobs = image.blobs
@@ -185,7 +183,7 @@ async def test_on_a_bad_link_layers_are_kept_so_that_they_go_on(
 
     with pytest.raises(BlobNotFound, match="the cable"):
         await store.fetch(image.digest, Halting(image, fail), unpacks=True, is_kept=False)
-    shelf = HostedManifests(image.blobs)
+    shelf = FakeSource(image.blobs)
     await store.fetch(image.digest, shelf, unpacks=True, is_kept=False)
     assert (digest_of(FIRST), HALF) in shelf.asked
     assert store.is_complete(image.digest)

@@ -10,7 +10,7 @@ import pytest
 from swarmlet.images.manifest import OCI_MANIFEST, WASM_CONFIG, WASM_LAYER, Platform
 from swarmlet.images.reference import digest_of
 from swarmlet.images.store import ImageStore
-from tests.images.shelf import HostedManifests
+from tests.images.fakesource import FakeSource
 
 MODULE = b"\0asm\1\0\0\0" + bytes(3000)
 
@@ -34,7 +34,7 @@ async def test_an_artifact_is_an_image_for_every_processor(tmp_path: Path, proce
             "layers": [_describe(WASM_LAYER, MODULE)],
         }
     ).encode()
-    shelf = HostedManifests({digest_of(data): data for data in (MODULE, config, manifest)})
+    shelf = FakeSource({digest_of(data): data for data in (MODULE, config, manifest)})
     store = ImageStore(tmp_path, platform=Platform("linux", processor))
     await store.open()
     await store.fetch(digest_of(manifest), shelf, reference="web:1")

@@ -21,14 +21,14 @@ from swarmlet.images.pull import pull
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeId
+from tests.images.fakesource import FakeSource
 from tests.images.making import MadeImage, make_image, oci_archive, stream, tar_of
-from tests.images.shelf import HostedManifests
 from tests.images.test_store import open_store
 
 OLD, NEW = (make_image(tar_of((name, b"1"))) for name in ("old", "new"))
 
 
-class Outside(HostedManifests):
+class Outside(FakeSource):
     """A registry at which every name means one image, unless it fails."""
 
     means: MadeImage | Exception = OLD

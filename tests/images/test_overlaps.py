@@ -25,8 +25,8 @@ from swarmlet.images.layers import Layers
 from swarmlet.images.manifest import DOCKER_LAYER, OCI_LAYER, OCI_MANIFEST
 from swarmlet.images.push import pack
 from swarmlet.images.reference import parse_reference
+from tests.images.fakesource import FakeSource
 from tests.images.making import describe, digest_of, make_image, stream, tar_of
-from tests.images.shelf import HostedManifests
 from tests.images.test_store import open_store
 
 LAYER = tar_of(("file", bytes(100_000)))
@@ -35,7 +35,7 @@ IMAGE = make_image(LAYER, compress=False)
 
 async def test_a_pull_that_goes_on_needs_room_only_for_the_rest(tmp_path, monkeypatch) -> None:
     store = await open_store(tmp_path, limits=Limits(free_bytes_min=0))
-    source = HostedManifests(IMAGE.blobs, breaks_after={digest_of(LAYER): len(LAYER) - 1000})
+    source = FakeSource(IMAGE.blobs, breaks_after={digest_of(LAYER): len(LAYER) - 1000})
     with pytest.raises(BlobNotFound):
         await store.fetch(IMAGE.digest, source)
     disk = SimpleNamespace(f_blocks=9999, f_bavail=999, f_frsize=1)
@@ -53,7 +53,7 @@ async def test_a_pull_that_goes_on_needs_room_only_for_the_rest(tmp_path, monkey
 @pytest.mark.parametrize("second", ["web:1", "other:1"])
 async def test_a_cancelled_pull_leaves_another_its_progress(tmp_path, monkeypatch, second) -> None:
     store = await open_store(tmp_path)
-    await store.read_document(IMAGE.digest, [HostedManifests(IMAGE.blobs)])
+    await store.read_document(IMAGE.digest, [FakeSource(IMAGE.blobs)])
     asked, expect, seen = trio.Event(), store.arrivals.expect, []
 
     @asynccontextmanager
@@ -72,7 +72,7 @@ async def test_a_cancelled_pull_leaves_another_its_progress(tmp_path, monkeypatc
             first.start_soon(partial(pull, Mock(open_blob=stalls), reference="web:1"))
             await asked.wait()
             monkeypatch.setattr(store.arrivals, "expect", cancel_first)
-            others.start_soon(partial(pull, HostedManifests(IMAGE.blobs), reference=second))
+            others.start_soon(partial(pull, FakeSource(IMAGE.blobs), reference=second))
     assert seen
     assert [count for _, count in seen[-1]] == [len(IMAGE.config), len(LAYER)]
     assert store.arrivals.of(second) == []
@@ -98,7 +98,7 @@ async def test_an_image_that_is_taken_while_room_is_made_keeps_its_tag(
     tmp_path, monkeypatch
 ) -> None:
     store = await open_store(tmp_path)
-    await store.fetch(IMAGE.digest, HostedManifests(IMAGE.blobs), reference="web:1", by_hand=True)
+    await store.fetch(IMAGE.digest, FakeSource(IMAGE.blobs), reference="web:1", by_hand=True)
     monkeypatch.setattr(eviction, "SPARED", -60)
     monkeypatch.setattr(eviction, "FREE_ENOUGH", 2)
     store.in_use = lambda: [IMAGE.digest]
@@ -147,7 +147,7 @@ async def test_a_piece_for_an_upload_that_was_just_cancelled_is_refused(tmp_path
 async def test_a_pushed_layer_is_described_as_its_own_image_has_it(tmp_path) -> None:
     store = await open_store(tmp_path)
     other = IMAGE.manifest.replace(OCI_LAYER.encode(), DOCKER_LAYER.encode())
-    source = HostedManifests({**IMAGE.blobs, digest_of(other): other})
+    source = FakeSource({**IMAGE.blobs, digest_of(other): other})
     await pack(store, await store.fetch(digest_of(other), source))
     parcel = await pack(store, await store.fetch(IMAGE.digest, source))
     assert parcel.layers[0].blob.media_type == f"{OCI_LAYER}+gzip"
@@ -158,7 +158,7 @@ async def test_unrelated_images_cost_a_push_nothing(tmp_path, monkeypatch) -> No
     await store.import_rootfs(stream(tar_of(("other", b""))), reference="other")
     for number in range(push.SOURCES_MAX):
         await store.tag("other", f"localhost:5000/other{number}")
-    await store.fetch(IMAGE.digest, HostedManifests(IMAGE.blobs), reference="localhost:5000/base")
+    await store.fetch(IMAGE.digest, FakeSource(IMAGE.blobs), reference="localhost:5000/base")
     await store.tag(IMAGE.digest, "localhost:5000/web")
     monkeypatch.setattr(push, "_Push", sent := Mock(return_value=AsyncMock()))
     await push.push(store, name := parse_reference("localhost:5000/web"))

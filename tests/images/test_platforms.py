@@ -11,6 +11,7 @@ from swarmlet.images.errors import ImageInUse, NoPlatform
 from swarmlet.images.manifest import DOCKER_MANIFEST, OCI_INDEX, OCI_MANIFEST, Platform
 from swarmlet.images.push import pack
 from swarmlet.images.store import ImageStore
+from tests.images.fakesource import FakeSource
 from tests.images.making import (
     MadeImage,
     describe,
@@ -21,7 +22,6 @@ from tests.images.making import (
     stream,
     tar_of,
 )
-from tests.images.shelf import HostedManifests
 from tests.images.test_store import AMD64, open_store
 
 
@@ -34,13 +34,13 @@ async def test_index_brings_the_image_of_this_host_only(store: ImageStore) -> No
     mine = make_image(tar_of(("a", b"amd64")))
     other = make_image(tar_of(("a", b"arm64")), architecture="arm64")
     index = make_index((other, "arm64/v8"), (mine, "amd64"))
-    image = await store.fetch(index.digest, HostedManifests(index.blobs))
+    image = await store.fetch(index.digest, FakeSource(index.blobs))
     assert (image.digest, image.id) == (index.digest, mine.id)
     assert store.config(index.digest).architecture == "amd64"
     assert not store.has(other.digest)
     foreign = make_index((other, "arm64/v8"))
     with pytest.raises(NoPlatform, match="it is for linux/arm64/v8"):
-        await store.fetch(foreign.digest, HostedManifests(foreign.blobs))
+        await store.fetch(foreign.digest, FakeSource(foreign.blobs))
 
 
 @pytest.mark.parametrize("slip", [{"mediaType": DOCKER_MANIFEST}, {"size": 3000}])
@@ -51,9 +51,7 @@ async def test_a_manifest_is_what_it_is_whatever_its_index_says(
     document = json.loads(make_index((image, "amd64")).manifest)
     document["manifests"][0] |= slip
     index = json.dumps(document).encode()
-    found = await store.fetch(
-        digest_of(index), HostedManifests(image.blobs | {digest_of(index): index})
-    )
+    found = await store.fetch(digest_of(index), FakeSource(image.blobs | {digest_of(index): index}))
     target = found.on(AMD64).target
     assert (target.media_type, target.size) == (OCI_MANIFEST, len(image.manifest))
     other = await open_store(tmp_path / "other")
@@ -79,7 +77,7 @@ async def test_an_image_for_other_nodes_is_kept_beside_this_hosts_own(tmp_path: 
     other = make_image(tar_of(("a", b"arm64")), architecture="arm64")
     index, arm = make_index((other, "arm64/v8"), (mine, "amd64")), Platform("linux", "arm64")
     store = await open_store(tmp_path / "images")
-    await store.fetch(index.digest, HostedManifests(index.blobs), reference="x:1", platform=arm)
+    await store.fetch(index.digest, FakeSource(index.blobs), reference="x:1", platform=arm)
     await store.tag(index.digest, "x:1")
     # Others can have it from here; this host has still to fetch its own before it runs anything.
     assert store.is_complete(index.digest)
@@ -87,7 +85,7 @@ async def test_an_image_for_other_nodes_is_kept_beside_this_hosts_own(tmp_path: 
     assert store.resolve("x:1").on(arm).id == other.id
     with pytest.raises(NoPlatform, match="only for linux/arm64"):
         store.save(["x:1"], platforms=[AMD64])
-    await store.fetch(index.digest, HostedManifests(index.blobs))
+    await store.fetch(index.digest, FakeSource(index.blobs))
     for again in (store, await open_store(tmp_path / "images")):
         image = again.resolve("x:1")
         assert again.is_ready(index.digest)
@@ -102,7 +100,7 @@ async def test_an_image_for_another_platform_than_asked_is_refused(store: ImageS
     image = make_image(tar_of(("a", b"amd64")))
     with pytest.raises(NoPlatform, match="made for linux/amd64, and not for linux/arm64"):
         await store.fetch(
-            image.digest, HostedManifests(image.blobs), platform=Platform("linux", "arm64")
+            image.digest, FakeSource(image.blobs), platform=Platform("linux", "arm64")
         )
     assert store.images() == ()
 

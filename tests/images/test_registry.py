@@ -99,7 +99,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture(autouse=True)
 def patient_with_mirrors(monkeypatch: pytest.MonkeyPatch) -> None:
     """A mirror that is slow on a busy machine is not passed over."""
-    monkeypatch.setattr("swarmlet.images.registry.MIRROR_PATIENCE", 60.0)
+    monkeypatch.setattr("swarmlet.images.registry.MIRROR_TIMEOUT", 60.0)
 
 
 @pytest.fixture
@@ -501,7 +501,7 @@ async def test_mirror_is_asked_first(store: ImageStore, registry: RunningRegistr
 async def test_a_mirror_that_hangs_is_passed_over(
     store: ImageStore, registry: RunningRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmlet.images.registry.MIRROR_PATIENCE", 0.2)
+    monkeypatch.setattr("swarmlet.images.registry.MIRROR_TIMEOUT", 0.2)
     async with trio.open_nursery() as nursery:
 
         async def hang(_: trio.SocketStream) -> None:

@@ -31,6 +31,7 @@ from swarmlet.images.manifest import OCI_INDEX, OCI_MANIFEST, Platform
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import STALL, BlobStream
+from tests.images.fakesource import FakeSource
 from tests.images.making import (
     MadeImage,
     describe,
@@ -44,7 +45,6 @@ from tests.images.making import (
     symlink,
     tar_of,
 )
-from tests.images.shelf import HostedManifests
 
 AMD64 = Platform("linux", "amd64")
 ROOTFS = tar_of(directory("etc/"), ("etc/motd", b"welcome\n"), symlink("bin", "usr/bin"))
@@ -170,7 +170,7 @@ async def test_attestations_are_passed_over(store: ImageStore) -> None:
     await store.load(stream(oci_archive(index, "x:1", media_type=OCI_INDEX)))
     assert store.resolve("x:1").id == image.id
     await store.remove("x:1")
-    await store.fetch(index.digest, HostedManifests(index.blobs))
+    await store.fetch(index.digest, FakeSource(index.blobs))
     assert store.find(index.digest).id == image.id
 
 
@@ -181,7 +181,7 @@ async def test_index_inside_of_an_index(store: ImageStore, tmp_path: Path) -> No
     entries = [describe(nested.manifest, OCI_INDEX) for nested in (arm, inner)]
     data = json.dumps({"schemaVersion": 2, "manifests": entries}).encode()
     outer = MadeImage(digest_of(data), data, b"", arm.blobs | inner.blobs | {digest_of(data): data})
-    await store.fetch(outer.digest, HostedManifests(outer.blobs))
+    await store.fetch(outer.digest, FakeSource(outer.blobs))
     assert store.find(outer.digest).id == image.id
     await store.collect([outer.digest], tagged_too=False)
     # Another node gets it from this one.
@@ -282,7 +282,7 @@ async def test_fetch_from_another_store_copies_only_what_is_missing(tmp_path: Pa
     assert image.digest == first.digest
     assert here.is_complete(first.digest)
     assert image.references == ()
-    shelf = HostedManifests(second.blobs)
+    shelf = FakeSource(second.blobs)
     await here.fetch(second.digest, shelf)
     shared = digest_of(gzip.compress(base, mtime=0))
     assert {digest for digest, _ in shelf.asked} == second.blobs.keys() - {shared}
@@ -295,7 +295,7 @@ async def test_broken_transfer_goes_on_where_it_stopped(store: ImageStore) -> No
     layer = tar_of(("a", bytes(range(256)) * 40))
     image = make_image(layer, compress=False)
     digest = digest_of(layer)
-    shelf = HostedManifests(image.blobs, breaks_after={digest: 5000})
+    shelf = FakeSource(image.blobs, breaks_after={digest: 5000})
     with pytest.raises(BlobNotFound, match="the cable"):
         await store.fetch(image.digest, shelf)
     assert not store.is_complete(image.digest)
@@ -315,7 +315,7 @@ async def test_how_far_a_fetch_is_can_be_seen(store: ImageStore) -> None:
         seen.append(sum(count for _, count in rows))
 
     with store.arrivals.heard_by(look, "web:1"):
-        await store.fetch(image.digest, HostedManifests(image.blobs), reference="web:1")
+        await store.fetch(image.digest, FakeSource(image.blobs), reference="web:1")
     assert seen[-1] == len(layer) + len(image.blobs[image.id])
     assert seen == sorted(seen)
     assert store.arrivals.of("web:1") == []
@@ -331,7 +331,7 @@ async def test_blob_that_came_whole_but_got_no_name(
     digest = digest_of(layer)
     ingest = tmp_path / "images" / "ingest" / digest.removeprefix("sha256:")
     ingest.write_bytes(layer if kept == "whole" else bytes(len(layer)))
-    shelf = HostedManifests(image.blobs)
+    shelf = FakeSource(image.blobs)
     await store.fetch(image.digest, shelf)
     assert store.is_complete(image.digest)
     assert [at for asked, at in shelf.asked if asked == digest] == ([] if kept == "whole" else [0])
@@ -342,27 +342,27 @@ async def test_second_source_goes_on_for_the_first(store: ImageStore, failure: E
     layer = tar_of(("a", bytes(range(256)) * 40))
     image = make_image(layer, compress=False)
     digest = digest_of(layer)
-    broken = HostedManifests(image.blobs, breaks_after={digest: 5000}, breaks_with=failure)
-    whole = HostedManifests({digest: layer})
+    broken = FakeSource(image.blobs, breaks_after={digest: 5000}, breaks_with=failure)
+    whole = FakeSource({digest: layer})
     await store.fetch(image.digest, broken, whole)
     assert whole.asked == [(digest, 5000)]
 
 
 async def test_wrong_bytes_are_thrown_away_and_another_source_is_asked(store: ImageStore) -> None:
     image = make_image(tar_of(("a", b"1")))
-    lies = HostedManifests({digest: data[:-1] + b"!" for digest, data in image.blobs.items()})
+    lies = FakeSource({digest: data[:-1] + b"!" for digest, data in image.blobs.items()})
     with pytest.raises(BlobNotFound, match="was wanted, but the bytes are"):
         await store.fetch(image.digest, lies)
     assert not store.has(image.digest)
     lies.asked.clear()
-    await store.fetch(image.digest, lies, HostedManifests(image.blobs))
+    await store.fetch(image.digest, lies, FakeSource(image.blobs))
     assert store.is_complete(image.digest)
     assert len(lies.asked) == 1  # and after that it is not believed again
 
 
 async def test_two_fetches_of_one_image_ask_once(store: ImageStore) -> None:
     image = make_image(tar_of(("a", b"1")))
-    shelf = HostedManifests(image.blobs)
+    shelf = FakeSource(image.blobs)
     async with trio.open_nursery() as nursery:
         for _ in range(3):
             nursery.start_soon(store.fetch, image.digest, shelf)
@@ -393,7 +393,7 @@ async def test_stalled_source_is_given_up(
             async with aclosing(chunks()) as nothing:
                 yield BlobStream(10, 0, nothing)
 
-    await store.fetch(image.digest, Stalls(), HostedManifests(image.blobs))
+    await store.fetch(image.digest, Stalls(), FakeSource(image.blobs))
     assert trio.current_time() < 2 * STALL
     assert store.is_complete(image.digest)
 
@@ -402,7 +402,7 @@ async def test_image_that_does_not_fit_is_refused_before_it_comes(tmp_path: Path
     store = await open_store(tmp_path / "images", limits=Limits(free_bytes_min=1 << 60))
     image = make_image(tar_of(("a", b"1")))
     with pytest.raises(NoSpace, match="image prune"):
-        await store.fetch(image.digest, HostedManifests(image.blobs))
+        await store.fetch(image.digest, FakeSource(image.blobs))
 
 
 # Names.
@@ -527,7 +527,7 @@ async def test_shared_layers_stay_for_the_other_image(store: ImageStore) -> None
 async def test_blobs_of_a_broken_fetch_wait_an_hour(store: ImageStore, tmp_path: Path) -> None:
     layer = tar_of(("a", bytes(range(256)) * 40))
     image = make_image(layer, compress=False)
-    shelf = HostedManifests(image.blobs, breaks_after={digest_of(layer): 5000})
+    shelf = FakeSource(image.blobs, breaks_after={digest_of(layer): 5000})
     with pytest.raises(BlobNotFound):
         await store.fetch(image.digest, shelf)
     assert (await store.collect(())).freed_bytes == 0
@@ -545,7 +545,7 @@ async def test_collect_spares_what_is_on_its_way(
     image = make_image(tar_of(("a", b"1")), tar_of(("b", b"2")))
     arrived, proceed = trio.Event(), trio.Event()
 
-    class Slow(HostedManifests):
+    class Slow(FakeSource):
         @asynccontextmanager
         async def open_blob(
             self,

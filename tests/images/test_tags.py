@@ -9,8 +9,8 @@ from trio.testing import MockClock
 from swarmlet.images.errors import RegistryUnavailable
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import parse_reference
-from swarmlet.images.registry import MIRROR_PATIENCE
-from swarmlet.images.tags import REGISTRY_PATIENCE, REMEMBERED, Tags
+from swarmlet.images.registry import MIRROR_TIMEOUT
+from swarmlet.images.tags import REGISTRY_TIMEOUT, REMEMBERED, Tags
 from tests.doubles import do_without_threads
 
 
@@ -38,7 +38,7 @@ async def test_a_registry_that_hangs_is_waited_for_once(
                 await tags.resolve(reference, insists=False)
             return trio.current_time() - began
 
-        assert 0 < await resolve() <= REGISTRY_PATIENCE + mirrors * MIRROR_PATIENCE
+        assert 0 < await resolve() <= REGISTRY_TIMEOUT + mirrors * MIRROR_TIMEOUT
         before = asked
         assert await resolve() == 0
         assert asked == before

@@ -11,8 +11,8 @@ import pytest
 from swarmlet.images.blobs import BLOCK_BYTES, BlobWriter
 from swarmlet.images.manifest import Platform
 from swarmlet.images.store import ImageStore
+from tests.images.fakesource import FakeSource
 from tests.images.making import digest_of, make_image, tar_of
-from tests.images.shelf import HostedManifests
 
 PATIENCE = 30.0
 
@@ -46,7 +46,7 @@ async def test_a_source_is_not_blamed_for_the_wrong_beginning_of_another(tmp_pat
     await store.open()
     layer = tar_of(("a", b"1"))
     image, digest = make_image(layer, compress=False), digest_of(layer)
-    mirror = HostedManifests(image.blobs | {digest: bytes(len(layer))}, breaks_after={digest: 500})
-    registry = HostedManifests(image.blobs)
+    mirror = FakeSource(image.blobs | {digest: bytes(len(layer))}, breaks_after={digest: 500})
+    registry = FakeSource(image.blobs)
     await store.fetch(image.digest, mirror, registry)
     assert registry.asked == [(digest, 500), (digest, 0)]

@@ -10,7 +10,7 @@ import trio.testing
 
 from swarmlet.util.waiting import (
     LONG_AT_ONCE,
-    LONG_PATIENCE,
+    LONG_TIMEOUT,
     TCP_NOTSENT_LOWAT,
     FairSemaphore,
     Together,
@@ -129,7 +129,7 @@ async def test_the_wait_for_a_thread_is_bounded_by_the_clock_though_turns_are_lo
             await trio.testing.wait_all_tasks_blocked()
             assert all(begun.acquire(timeout=10) for _ in range(LONG_AT_ONCE))
             assert not begun.acquire(blocking=False)
-            mock_clock.jump(21 * LONG_PATIENCE)
+            mock_clock.jump(21 * LONG_TIMEOUT)
             await trio.testing.wait_all_tasks_blocked()
             assert all(begun.acquire(timeout=10) for _ in range(20))
         finally:

@@ -8,9 +8,8 @@ The life of a call
        serve`, and a client of the daemon beside it: the daemon is as small without functions.
     2. invoker.py knows the function's tasks, or asks the leader. If there is none it has one made,
        and waits until it listens.
-    3. The daemon of the task's node connects the call to it (api/containers/portforward.py). No
-    port
-       is published, and nobody waits until the load balancers know of the task.
+    3. The daemon of the task's node connects the call to it (api/containers/portforward.py).
+       No port is published, and nobody waits until the load balancers know of the task.
     4. scaling.py (pure) says from the calls at the same time how many tasks there should be.
 
 The life of an asynchronous call

@@ -18,8 +18,9 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 
-from swarmlet.docker.parsing import NANOSECONDS, parse_duration
+from swarmlet.docker.parsing import NANOSECONDS
 from swarmlet.fields.errors import SpecError
+from swarmlet.util.numerals import parse_duration
 from swarmlet.util.records import dataclass
 
 PREFIX = "com.openfaas.scale."

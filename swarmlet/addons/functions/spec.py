@@ -11,10 +11,11 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from swarmlet.addons.functions.scaling import Scaling
-from swarmlet.docker.parsing import NANOSECONDS, parse_cpus, parse_duration
+from swarmlet.docker.parsing import NANOSECONDS, parse_cpus
 from swarmlet.docker.units import parse_size
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
+from swarmlet.util.numerals import parse_duration
 from swarmlet.util.records import dataclass
 
 # When an asynchronous call is made again.

@@ -5,7 +5,7 @@ read the request: `swarmlet ingress serve`, a program beside the daemon and a cl
 
     routes.py         what a service's label says, and which route a request takes (pure)
     certificates.py   for which hosts a secret is a certificate (pure)
-    sni.py     shows each client the certificate of the host that it names
+    sni.py            shows each client the certificate of the host that it names
     table.py          the routes and the tasks, as the leader told them last
     proxy.py          hands each request to a task of the service, through the daemon
 

@@ -4,17 +4,13 @@ The problem: a plant has to say which software it runs, and which of it has know
 on a site that may never see the internet. So an image is looked at from its archive alone, and the
 vulnerabilities come from an export of OSV (https://osv.dev) that was copied there.
 
-    filesystem.py        layers become the files that a container sees
-    filesystem.py     the archive of `image save` becomes images, in one pass
-    packages.py     files become packages: dpkg, apk, Python, npm
-    rpm.py          the same of rpm, whose database has three forms
-    gobuildinfo.py   what Go's linker writes into each program
-    sbom.py    packages become an SPDX or a CycloneDX document
-    ecosystems.py   how OSV calls where a package comes from, and the order of versions there
-    osv.py          records of vulnerabilities: the packages that have them, and how bad they are
-    osv.py     which packages a scan has not checked, and why
-    osvdatabase.py      where the records are: a folder or a web server
-    diff.py  two images beside each other
+    filesystem.py   reads the archive of `image save` into the files that a container sees
+    packages.py     finds the packages of dpkg, apk, Python and npm; rpm.py and gobuildinfo.py more
+    sbom.py         writes them as an SPDX or a CycloneDX document
+    ecosystems.py   OSV's name for each source of packages, and the order of its versions
+    osv.py          matches packages against vulnerability records, and says which it cannot check
+    osvdatabase.py  reads those records from a directory or a web server
+    diff.py         compares two images
 
 It runs in the command line, not in the daemon, which gives out the archive. What always holds:
 

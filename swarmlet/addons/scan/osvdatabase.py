@@ -26,7 +26,7 @@ lazy from swarmlet.images.downloading import fetch
 
 WEB = ("http://", "https://")
 #: Seconds without a byte.
-PATIENCE = 30.0
+READ_TIMEOUT = 30.0
 _NAME = re.compile(rb'"name"\s*:\s*"([^"\\]+)"')
 #: One that is written another way, such as "@babel\/core".
 _ESCAPED = re.compile(rb'"name"\s*:\s*"[^"\\]*\\')
@@ -126,7 +126,7 @@ def _of_archive(path: Path) -> Iterator[tuple[str, bytes, date]]:
 def _downloaded(url: str) -> Iterator[Path]:
     with tempfile.NamedTemporaryFile(suffix=".zip") as file:
         try:
-            fetch(url, file.write, seconds=PATIENCE)
+            fetch(url, file.write, seconds=READ_TIMEOUT)
         except (RegistryError, OSError) as error:
             raise ExportError(f"{url} cannot be fetched: {error}") from None
         file.flush()

@@ -62,7 +62,7 @@ from swarmlet.images.reference import (
     parse_reference,
     with_tag,
 )
-from swarmlet.images.tags import REGISTRY_PATIENCE
+from swarmlet.images.tags import REGISTRY_TIMEOUT
 from swarmlet.images.usage import ImageSummary, Removal
 from swarmlet.util.numerals import SHORT_ID
 
@@ -557,7 +557,7 @@ async def inspect_distribution(call: Call) -> Answer:
     from swarmlet.images.lookup import platforms_of
 
     platforms: tuple[Platform, ...] = ()
-    with trio.move_on_after(REGISTRY_PATIENCE), suppress(ImageError):  # then any node may have it
+    with trio.move_on_after(REGISTRY_TIMEOUT), suppress(ImageError):  # then any node may have it
         platforms = await platforms_of(reference.at(target.digest), images.registries, auth)
     return _write_distribution(target, platforms)
 

@@ -10,7 +10,6 @@ The life of a build
        LLBBridge come to: Solve with the frontend dockerfile.v0 is a build, Return ends it.
     3. frontend.py reads what is asked in the frontend's options; filesync.py gets the context by
        fsutil's protocol and makes the tar of it that the builder takes.
-       control.py lets the result of one build be a context of the next.
     4. status.py tells the steps as BuildKit does, to the client that called Control.Status.
 
 Tilt, Docker's client 20.10 and several libraries have the session, but ask by `POST /build` with

@@ -135,7 +135,7 @@ SESSION_ID = "x-docker-expose-session-uuid"
 #: Docker Hub, as clients look for its login.
 HUB = "registry-1.docker.io"
 #: Seconds for a client to open the session that it has named.
-PATIENCE = 10.0
+SESSION_TIMEOUT = 10.0
 
 
 class Client:
@@ -279,7 +279,7 @@ class Sessions:
 
     async def find(self, id_: str) -> Client:
         """Return the session when it is open. Raises Status."""
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(SESSION_TIMEOUT):
             while id_ not in self._clients:
                 await self._changed.wait()
         if id_ not in self._clients:
@@ -350,7 +350,7 @@ class Jobs:
 
 
 async def _wait(event: trio.Event, failure: str) -> None:
-    with trio.move_on_after(PATIENCE):
+    with trio.move_on_after(SESSION_TIMEOUT):
         await event.wait()
         return
     raise BuildError(failure)

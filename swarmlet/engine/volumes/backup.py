@@ -16,7 +16,7 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from pathlib import Path
 
@@ -37,6 +37,7 @@ from swarmlet.runtime.freezer import standing_still
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import run_long, run_until
 
 # A snapshot of a volume that is in use, for which its writers are paused only at the end.

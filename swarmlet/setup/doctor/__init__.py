@@ -7,7 +7,7 @@ The life of an examination
     examine()      asks kernel.py and machine.py and returns findings in the order of their groups
     probe.py       a program of its own that tries the kernel's features in new namespaces, where
                    nothing can come to harm, and prints what happened
-    machine.py        what the daemon that runs here says, and which port its networks have
+    firewalls.py   whether the host's firewall is in the way, and the commands that open it
     traffic.py     programs that take our interfaces, tables that fill, cards that break VXLAN
     findings.py    one finding, the exit code, the summary                                   (pure)
 

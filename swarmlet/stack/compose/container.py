@@ -8,11 +8,11 @@ import shlex
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from swarmlet.docker.parsing import parse_duration
 from swarmlet.docker.units import NO, YES, parse_size
 from swarmlet.model.podnames import DOMAIN
 from swarmlet.stack.document import Items, Spot
 from swarmlet.stack.labels import is_external, labelled, real_name
+from swarmlet.util.numerals import parse_duration
 
 OCTAL_MODE = 0o444
 #: In a command: an escaped character, or a text in quotes.

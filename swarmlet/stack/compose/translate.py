@@ -8,7 +8,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import field, replace
+from dataclasses import replace
 from typing import Any
 
 from swarmlet.docker.parsing import parse_env_file
@@ -40,16 +40,16 @@ class Stack:
     """What the API takes, each by its name in the swarm."""
 
     name: str
-    services: Mapping[str, Document] = field(default_factory=dict)
-    networks: Mapping[str, Document] = field(default_factory=dict)
-    secrets: Mapping[str, Document] = field(default_factory=dict)
-    configs: Mapping[str, Document] = field(default_factory=dict)
+    services: Mapping[str, Document] = frozendict()
+    networks: Mapping[str, Document] = frozendict()
+    secrets: Mapping[str, Document] = frozendict()
+    configs: Mapping[str, Document] = frozendict()
     #: kind -> what must be there already: network, secret, config
-    external: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    external: Mapping[str, Sequence[str]] = frozendict()
     #: service -> what `swarmlet build` is to make for it
-    builds: Mapping[str, Document] = field(default_factory=dict)
+    builds: Mapping[str, Document] = frozendict()
     #: service -> the services that it waits for, each with a condition of depends_on
-    waits: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    waits: Mapping[str, Mapping[str, str]] = frozendict()
     #: services with folders that lie beside the file, and so on one host
     bound: Sequence[str] = ()
     #: services that the file has for other profiles: they are neither deployed nor pruned
@@ -57,9 +57,9 @@ class Stack:
     #: of manifests: kind and name of each object that the files have
     objects: Sequence[tuple[str, str]] = ()
     #: of manifests: service -> "Kind/name" of another object -> what that gives it (origins.py)
-    origins: Mapping[str, Mapping[str, Sequence[str]]] = field(default_factory=dict)
+    origins: Mapping[str, Mapping[str, Sequence[str]]] = frozendict()
     #: service -> the external volumes that it mounts
-    external_volumes: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    external_volumes: Mapping[str, Sequence[str]] = frozendict()
     #: sources of binds that the file gives as relative paths: they are made if they are missing
     relative_paths: Collection[str] = ()
 

@@ -1,7 +1,7 @@
 """Exports running services as workloads, Services, Ingresses, ConfigMaps and Secrets. Pure.
 
-Takes what export.py takes. The manifests are read again, and what they do not say of a service
-goes into an annotation (exportnote.py).
+It takes what compose/export.py takes. The manifests are read again, and what they do not say of a
+service goes into an annotation (exportnote.py).
 """
 
 from __future__ import annotations
@@ -372,7 +372,7 @@ def _rule(route: Route, service: str, port: int) -> Document:
 
 # A service as a workload of Kubernetes with its Services: the opposite of manifests.py.
 #
-# What Kubernetes would refuse is left out; export.py keeps it in an annotation.
+# What Kubernetes would refuse is left out, and kept in an annotation.
 
 
 #: What a label's value may be; a longer text is an annotation.

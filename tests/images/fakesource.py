@@ -14,7 +14,7 @@ from swarmlet.images.transfer import BlobStream
 
 
 @dataclass
-class HostedManifests:
+class FakeSource:
     """What is not on it is not found; what *breaks_after* some bytes does so once."""
 
     blobs: dict[Digest, bytes]
