@@ -538,7 +538,7 @@ class LocalNode(Protocol):
     def supervisor(self) -> Supervisor: ...
 
     @property
-    def standalone(self) -> Engine:
+    def engine(self) -> Engine:
         """The containers run by hand on this host."""
         ...
 

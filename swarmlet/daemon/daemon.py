@@ -138,7 +138,7 @@ class Daemon:
         self.images.arrivals.came = lambda name, digest: self.events.tell(
             "image", "pull", f"{name}@{digest}", {"name": name}
         )
-        self.standalone = Engine(
+        self.engine = Engine(
             supervisor=self.supervisor,
             images=self.images,
             network=self.network,
@@ -183,15 +183,15 @@ class Daemon:
             listening = lasting_listener(self.settings.socket_path, self.supervisor.table.deposit)
             listener = await stack.enter_async_context(listening)
             await foundation.start(self.network.run)
-            renamed = self.standalone.overrides.name_of
+            renamed = self.engine.overrides.name_of
             of_tasks = TaskEvents(
                 self.events, self.supervisor, self._describe, self.boundary, renamed
             )
             foundation.start_soon(of_tasks.run)
             foundation.start_soon(self.boundary.keep_up, watch_oom_kills, self.supervisor.table)
-            await self.standalone.load()
+            await self.engine.load()
             self._passwords.publish(self.settings.run_dir, self.settings.registry_port)
-            await foundation.start(self.standalone.run)
+            await foundation.start(self.engine.run)
             late_names = ResolvConfWatcher(self.supervisor, self._takes_domains)
             foundation.start_soon(self.boundary.keep_up, late_names.run)
             foundation.start_soon(
@@ -239,7 +239,7 @@ class Daemon:
 
         async def stop_standalone() -> None:
             await self._has_started.wait()
-            await hostshutdown.stop_standalone(self.standalone)
+            await hostshutdown.stop_standalone(self.engine)
 
         async def stop_tasks() -> None:
             await self._has_started.wait()
@@ -247,7 +247,7 @@ class Daemon:
                 await self._belonging.halt()
             # Those of a node that is locked, and those that were made and never started.
             left = self.supervisor.containers.values()
-            of_tasks = (one for one in left if one.id not in self.standalone.table)
+            of_tasks = (one for one in left if one.id not in self.engine.table)
             await hostshutdown.stop_each(self.supervisor, of_tasks)
 
         self.network.surroundings.note_shutdown()
@@ -278,8 +278,8 @@ class Daemon:
                 boundary=self.boundary,
                 images=self.images,
                 supervisor=self.supervisor,
-                executor=self.standalone.executor,
-                overrides=self.standalone.overrides,
+                executor=self.engine.executor,
+                overrides=self.engine.overrides,
                 network=self.network,
                 respond=self._respond,
                 nursery=self._nursery,
@@ -330,7 +330,7 @@ class Daemon:
     def builder(self) -> Builder:
         from swarmlet.build.builder import Builder  # most hosts build nothing
 
-        return Builder(self.images, self.standalone, self.settings.state_dir, self.start_soon)
+        return Builder(self.images, self.engine, self.settings.state_dir, self.start_soon)
 
     async def _prune_builds(self) -> None:
         from swarmlet.build.usage import FOLDER
@@ -353,7 +353,7 @@ class Daemon:
 
     def _takes_domains(self, container: str) -> bool:
         """Whether it has asked for no search domains of its own, nor for none."""
-        own = self.standalone.table.get(container)
+        own = self.engine.table.get(container)
         found = own.record if own is not None else self.task_container(container)
         return found is not None and not found.config.dns_search
 
@@ -376,7 +376,7 @@ class Daemon:
         log_only = {entry.id for entry in entries if entry.is_log_only}
         containers = self.supervisor.containers.values()
         needed = images_of_tasks(assignment, containers, self.images, log_only)
-        return {Digest(digest) for digest in needed.union(self.standalone.images_in_use) if digest}
+        return {Digest(digest) for digest in needed.union(self.engine.images_in_use) if digest}
 
     def task_container(self, container: str) -> TaskDetails | None:
         return self.node.agent.describe(container) if self.node is not None else None

@@ -92,7 +92,7 @@ class Executor:
 
     async def stop(self, id_: str, *, signal: str = "", grace: float | None = None) -> None:
         """Send *signal*, and SIGKILL after *grace* seconds. The defaults are the container's."""
-        await self.supervisor.stop(id_, signal or None, grace)
+        await self.supervisor.stop(id_, signal=signal or None, grace=grace)
 
     async def stop_after_hooks(self, id_: str, hooks: Iterable[Hook], grace: float) -> None:
         """Run its pre-stop *hooks* and stop it, within one *grace* that outlasts the daemon."""

@@ -252,10 +252,10 @@ class FakeNode:
         self._fake = fake
         self.images: Any = ImageStore(fake.folder / NAMES[id_] / "images")
         self.supervisor: Any = FakeSupervisor(fake.folder / NAMES[id_] / "logs")
-        self.standalone: Any = engine_of(fake.folder / NAMES[id_], self.supervisor, self.images)
+        self.engine: Any = engine_of(fake.folder / NAMES[id_], self.supervisor, self.images)
         folder = fake.folder / NAMES[id_]
         self.builder = Builder(
-            images=self.images, engine=self.standalone, state_dir=folder, start_soon=self.start_soon
+            images=self.images, engine=self.engine, state_dir=folder, start_soon=self.start_soon
         )
         self.left: list[bool] = []
         self.joined: list[JoinRequest] = []
@@ -265,8 +265,8 @@ class FakeNode:
         self.events = EventBus(Boundary(fake.folder))
         self.gossip_state, self.recovery = fake.gossip_state, fake.recovery
         self.sharing = FakeSharing()
-        self.standalone.publish = self.events.tell
-        self.standalone.tasks.controller = TaskController(
+        self.engine.publish = self.events.tell
+        self.engine.tasks.controller = TaskController(
             describe=self.task_container,
             note_end_by_hand=self.note_end_by_hand,
             is_in_swarm=lambda: self.status.in_swarm,

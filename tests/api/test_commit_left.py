@@ -24,7 +24,7 @@ async def test_it_is_given_up_and_the_container_goes_on(monkeypatch: pytest.Monk
 
     call = MagicMock()
     call.request.body = exchange.Body(AsyncMock(return_value=b""), trio.SocketStream(ours))
-    call.node.standalone.commit = commit
+    call.node.engine.commit = commit
     with ours, trio.fail_after(30):
         await files.commit_container(call)
-    call.node.standalone.still.return_value.__aexit__.assert_awaited_once()
+    call.node.engine.still.return_value.__aexit__.assert_awaited_once()

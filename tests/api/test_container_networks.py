@@ -33,7 +33,7 @@ async def test_the_mode_may_name_by_its_id_a_network_that_the_endpoints_name(
         "NetworkingConfig": {"EndpointsConfig": {yard.name: {}, own.name: {}}},
     }
     async with open_api(tmp_path) as api:
-        engine = api.fake.nodes[H1].standalone
+        engine = api.fake.nodes[H1].engine
         engine.networks.table = {one.id: one for one in NETWORKS}
         made = []
 
@@ -69,7 +69,7 @@ async def test_the_mode_may_be_the_id_of_a_network_of_the_swarm(tmp_path: Path) 
         "NetworkingConfig": {"EndpointsConfig": {yard.name: {}, shop.name: {}}},
     }
     async with open_api(tmp_path) as api:
-        engine = api.fake.nodes[H1].standalone
+        engine = api.fake.nodes[H1].engine
         engine.networks.table = {yard.id: yard}
         engine.overlays.find = AsyncMock(side_effect=lambda names: {n: known[n] for n in names})
         engine.create = AsyncMock(side_effect=Conflict("far enough"))
@@ -84,7 +84,7 @@ async def test_a_built_in_network_shows_a_container_as_the_container_shows_itsel
     tmp_path: Path, network: str, address: str
 ) -> None:
     async with open_api(tmp_path) as api:
-        engine = api.fake.nodes[H1].standalone
+        engine = api.fake.nodes[H1].engine
         engine.bridge_address_of = lambda _: "172.31.192.2"
         config = replace(record(Attachment(network=network)).config, command=("true",))
         container = engine.new(record().changed(config=config), Stage.RESTING)
@@ -116,7 +116,7 @@ async def test_the_smallest_subnets_have_the_addresses_that_they_have_with_docke
     if not gateway:
         assert (reply.status, "failed to allocate gateway" in reply.message) == (400, True)
         return
-    network = api.fake.nodes[H1].standalone.networks.find("tiny")
+    network = api.fake.nodes[H1].engine.networks.find("tiny")
     pool, given = network.ipv6 or network.pool, list[str]()
     with suppress(Taken):
         while True:

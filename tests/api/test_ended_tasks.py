@@ -19,7 +19,7 @@ async def test_rm_only_hides_what_keeps_a_task_from_running_twice(
     api: Api, desired: Desired | None
 ) -> None:
     node = api.fake.nodes[H1]
-    node.standalone.overrides._host = host = Mock()
+    node.engine.overrides._host = host = Mock()
     host.assignment.find.return_value = None if desired is None else Mock(desired=desired)
     ids = ["task.0", "task.1", sidecar_id("task.1", "first", 0)]
     for at, id_ in enumerate(ids):
@@ -64,13 +64,13 @@ async def test_stats_of_one_container_work_out_no_ids_of_other_tasks(
 async def test_a_hidden_container_holds_no_volume(api: Api) -> None:
     node = api.fake.nodes[H1]
     state = node.supervisor.add("task", "web.1.task")
-    mount = Mount(target="/data", source=f"{node.standalone.volumes.folder}/v/_data", type="volume")
+    mount = Mount(target="/data", source=f"{node.engine.volumes.folder}/v/_data", type="volume")
     node.supervisor.containers[state.id] = state.changed(spec=changed(state.spec, mounts=(mount,)))
     node.supervisor.end(state.id, 0)
-    assert node.standalone.volume_users.of("v") == [state.id]
+    assert node.engine.volume_users.of("v") == [state.id]
     assert (await api.call("DELETE", f"/containers/{state.id}")).status == 204
     assert state.id in node.supervisor.containers
-    assert node.standalone.volume_users.of("v") == []
+    assert node.engine.volume_users.of("v") == []
 
 
 async def test_a_removed_container_stays_hidden_for_the_next_daemon(api: Api) -> None:
@@ -78,12 +78,12 @@ async def test_a_removed_container_stays_hidden_for_the_next_daemon(api: Api) ->
     state = node.supervisor.add("task", "web.1.task")
     node.supervisor.end(state.id, 0)
     assert (await api.call("DELETE", f"/containers/{state.id}")).status == 204
-    node.standalone.overrides._removed.clear()
-    await node.standalone.overrides.load()
+    node.engine.overrides._removed.clear()
+    await node.engine.overrides.load()
     assert (await api.call("GET", "/containers/json?all=1")).json == []
 
     node.supervisor.containers[state.id] = state.changed(created_at=state.created_at + 1)
-    assert not node.standalone.overrides.is_removed(state.id)
+    assert not node.engine.overrides.is_removed(state.id)
 
 
 @pytest.mark.parametrize("desired", [Desired.RUNNING, Desired.SHUTDOWN, None])
@@ -91,8 +91,8 @@ async def test_rm_v_takes_the_volumes_that_no_later_container_needs(
     api: Api, desired: Desired | None
 ) -> None:
     node = api.fake.nodes[H1]
-    volumes = node.standalone.volumes
-    node.standalone.overrides._host = host = Mock()
+    volumes = node.engine.volumes
+    node.engine.overrides._host = host = Mock()
     host.assignment.find.return_value = None if desired is None else Mock(desired=desired)
     for attempt in range(2):
         names = ("named", "task-0", f"task-{attempt}.image-0")

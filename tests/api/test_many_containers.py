@@ -33,7 +33,7 @@ async def node(api):
 
 
 async def test_a_short_id_is_compared_with_ids_alone(node, monkeypatch):
-    looks = [count(monkeypatch, node.standalone.tasks, name) for name in ("get", "has")]
+    looks = [count(monkeypatch, node.engine.tasks, name) for name in ("get", "has")]
     assert lookup.find_container(node, "task3").id == "task3.0"
     assert [one.call_count for one in looks] == [1, 1]
 
@@ -41,7 +41,7 @@ async def test_a_short_id_is_compared_with_ids_alone(node, monkeypatch):
 @pytest.mark.parametrize("path", ["/containers/json", "/images/json", "/networks/bridge"])
 async def test_containers_may_go_while_they_are_described(api, node, monkeypatch, path):
     monkeypatch.setattr(batches, "ROWS_AT_ONCE", 1)
-    described = count(monkeypatch, node.standalone.tasks, "get")
+    described = count(monkeypatch, node.engine.tasks, "get")
 
     async def remove_all():
         while not described.called:
@@ -63,7 +63,7 @@ async def test_inspecting_a_network_describes_only_its_members(api, node, monkey
         return Mock(endpoints=[Mock(network=made.json["Id"] if id_ == "task3" else "other")])
 
     monkeypatch.setattr(Assignment, "find", find)
-    described = count(monkeypatch, node.standalone.tasks, "get")
+    described = count(monkeypatch, node.engine.tasks, "get")
     assert (await api.call("GET", "/networks/shop")).status == 200
     assert described.call_count == 1
 
@@ -75,7 +75,7 @@ async def test_rmi_of_a_spare_tag_or_an_unused_image_describes_no_container(api,
         )
     await api.call("POST", "/images/used/tag?repo=spare")
     monkeypatch.setattr(node, "needed_images", lambda: {node.images.resolve("used").digest})
-    described = count(monkeypatch, node.standalone.tasks, "get")
+    described = count(monkeypatch, node.engine.tasks, "get")
     for name in "spare", "unused":
         assert (await api.call("DELETE", f"/images/{name}")).status == 200
     assert not described.called

@@ -17,7 +17,7 @@ async def test_only_containers_of_the_volume_are_waited_for(autojump_clock, user
     stuck.spec.annotations = {TASK_ID: "removed"}
     call, containers = Mock(params={"name": "data"}), {"stuck": stuck}
     call.node.supervisor = Mock(containers=containers, state_of=containers.get)
-    engine = call.node.standalone = Mock(remove_volume=AsyncMock())
+    engine = call.node.engine = Mock(remove_volume=AsyncMock())
     engine.network.assignment.find.return_value = None
     engine.volume_users.of.return_value = users
 

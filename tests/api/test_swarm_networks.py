@@ -42,7 +42,7 @@ async def test_finding_a_network_describes_none_of_its_members(api: Api, monkeyp
     await api.call("POST", "/networks/create", body)
     asking = SwarmNetworks(lambda: api.fake.router(node).respond, lambda: True)
     shop = await asking.find_network("shop")
-    engine = api.fake.nodes[node].standalone
+    engine = api.fake.nodes[node].engine
     member = engine.new(record(shop), Stage.RESTING)
     engine.table[member.id] = member
     describe = Mock(return_value={})

@@ -185,7 +185,7 @@ async def test_counting_kills_for_memory(
     monkeypatch.setattr(daemon, "lasting_listener", lambda *_: nullcontext())
     monkeypatch.setattr(daemon, "watch_oom_kills", broken)
     host = Mock(boundary=boundary, settings=MagicMock())
-    host.images = host.supervisor = host.network = host.standalone = Mock(run=idle, load=idle)
+    host.images = host.supervisor = host.network = host.engine = Mock(run=idle, load=idle)
     await for_a_while(daemon.Daemon.run, host)
     assert broken.call_count == 3
 

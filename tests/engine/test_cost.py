@@ -52,7 +52,7 @@ async def test_an_image_is_measured_once_for_all_its_containers(
 async def test_ps_and_info_describe_no_stopped_container(tmp_path, monkeypatch):
     async with open_engine(tmp_path) as (engine, _images, _nursery):
         await engine.create(CONFIG, name="one")
-        node = Mock(standalone=engine, supervisor=Mock(containers={}))
+        node = Mock(engine=engine, supervisor=Mock(containers={}))
         described = count(monkeypatch, lookup, "_by_hand")
         assert lookup.all_containers(node, stopped=False) == []
         assert container_counts(node)["ContainersStopped"] == 1
@@ -64,10 +64,10 @@ async def test_finding_one_container_describes_no_other(tmp_path, monkeypatch):
         one, _ = [await engine.create(CONFIG, name=name) for name in ("one", "two")]
         # Its `containers` cannot be gone through.
         supervisor = Mock(state_of=lambda _: None, beginning_with=lambda _: [])
-        node = Mock(standalone=engine, supervisor=supervisor)
+        node = Mock(engine=engine, supervisor=supervisor)
         described = count(monkeypatch, lookup, "_by_hand")
         for reference in (one.id, one.id[:12], "one"):
-            assert lookup.find_container(node, reference).standalone is one
+            assert lookup.find_container(node, reference).engine is one
         assert described.call_count == 3
 
 

@@ -125,7 +125,7 @@ def call_about(engine: Engine, container: Container, body: object = None) -> Moc
     """A call of the API in whose query every flag is set."""
     request = Mock(version=(1, 50), query=Mock(text=lambda _: ""))
     request.body.json = AsyncMock(return_value=body)
-    node = Mock(standalone=engine, supervisor=engine.supervisor)
+    node = Mock(engine=engine, supervisor=engine.supervisor)
     return Mock(node=node, request=request, params={"id": container.id})
 
 

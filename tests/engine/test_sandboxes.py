@@ -19,7 +19,7 @@ async def test_once_for_all_that_end_together(
 ) -> None:
     config = ContainerConfig(image="a", attachments=(Attachment(network="bridge"),))
     async with open_api(tmp_path) as api:
-        engine = api.fake.nodes[H1].standalone
+        engine = api.fake.nodes[H1].engine
         for number in range(20):
             record = ContainerRecord(
                 id=f"{number:064}",

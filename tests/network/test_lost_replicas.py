@@ -41,7 +41,8 @@ def beside_t5(**changes):
 def test_the_name_of_a_slot_leads_to_the_successor_alone():
     entry = replace(SERVICE.networks[0], aliases=(f"db-{ORDINAL}",))
     given = usual(beside_t5(lost=True), (Kind.SERVICE, "s1", replace(SERVICE, networks=(entry,))))
-    names = _networks(built(given, masked=("b",)))[SHOP]
+    topology = built(given, masked=("b",))
+    names = _networks(topology, topology.names, [one.id for one in topology.networks])[SHOP]
     assert names.addresses["db-4"] == (ip_address("10.128.0.5"),)
 
 

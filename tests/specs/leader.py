@@ -68,8 +68,8 @@ class Leader:
         )
         fake.cluster = cast(Any, control)
         self.node = fake.nodes[H1]
-        self.node.standalone._images = SimpleNamespace(resolve=lambda _: IMAGE_HERE)
-        self.node.standalone._nursery = fake.nursery
+        self.node.engine._images = SimpleNamespace(resolve=lambda _: IMAGE_HERE)
+        self.node.engine._nursery = fake.nursery
         self._router = fake.router(H1)
 
     async def ask(

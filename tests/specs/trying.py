@@ -138,7 +138,7 @@ async def try_container(leader: Leader, document: Any, places: Places) -> str:
     status, shown = await leader.ask("GET", "/containers/box/json")
     if status != 200:
         return f"inspect answers {status}: {shown}"
-    (container,) = leader.node.standalone.containers.values()
+    (container,) = leader.node.engine.containers.values()
     record = container.record
     if unpack_untrusted(type(record), pack(record)) != record:
         return "it is read back as another one"

@@ -150,7 +150,7 @@ async def create_service(call: Call) -> Sequence[str]:
     # Docker's clients count on a service being created whatever its nodes have.
     warnings = await check_mounts(call, spec, None) if call.request.is_of_own_cli else []
     control = call.control
-    control.see_own_host(await call.node.standalone.network.surroundings.look())
+    control.see_own_host(await call.node.engine.network.surroundings.look())
     await control.create_service(
         _in_range(spec),
         registry_auth=_registry_auth(call),

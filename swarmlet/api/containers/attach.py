@@ -69,11 +69,11 @@ async def attach_container(call: Call, *, framed: bool = True, everything: bool 
         only_watches=found.runs,
     )
     session = attacher = end = None
-    if wants_stream and (found.runs or call.node.standalone.is_launching(found.container)):
+    if wants_stream and (found.runs or call.node.engine.is_launching(found.container)):
         session = await _attach(call, found, after_log=wants_logs)
     elif wants_stream:
         # Before the head of the answer is out: the client starts the container when it has that.
-        attacher = call.node.standalone.attach_ahead(found.container)
+        attacher = call.node.engine.attach_ahead(found.container)
     if session is not None:
         end = session.log_end
     elif wants_logs and wants_stream:
@@ -143,7 +143,7 @@ def _input_of(found: Found) -> tuple[bool, bool]:
 
 def _log_paths(call: Call, found: Found) -> tuple[str, str]:
     """Where its log is, and where that is kept between two runs."""
-    engine = call.node.standalone
+    engine = call.node.engine
     return engine.log_path(found.record), str(engine.starter.saved_log(found.record).path)
 
 

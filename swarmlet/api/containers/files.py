@@ -58,9 +58,7 @@ async def _files(
 ) -> AsyncIterator[Subject]:
     """*reads* is a path whose volumes must still be there."""
     try:
-        async with call.node.standalone.files(
-            found.container, writes=writes, reads=reads
-        ) as subject:
+        async with call.node.engine.files(found.container, writes=writes, reads=reads) as subject:
             yield subject
     except NoSuch as exc:
         if exc.kind != "path":
@@ -70,7 +68,7 @@ async def _files(
 
 
 def _check(node: LocalNode, found: Found, path: str = "") -> None:
-    node.standalone.check_files(found.container, path)
+    node.engine.check_files(found.container, path)
 
 
 def _checked(send: Send, check: Callable[[], None]) -> Send:
@@ -189,7 +187,7 @@ async def _commit(call: Call) -> Response:
     body = await call.request.body.json()
     reference = parse_reference(name) if (name := read_asked_name(call)) else None
     changes = [part for text in query.all("changes") for part in text.split("\n") if part]
-    engine = call.node.standalone
+    engine = call.node.engine
     _check(call.node, container)  # before its image is asked for
     await complete_image(call.node.images, container.record.image)
     async with AsyncExitStack() as stack:

@@ -112,7 +112,7 @@ _updating = Turns()
 async def _read_config(call: Call, body: object) -> ContainerConfig:
     """The container's own MAC and links are for the network of its mode, which the request may name
     in two ways. For a network of the swarm only the managers know that they are the same."""
-    networks, overlays = call.node.standalone.networks, call.node.standalone.overlays
+    networks, overlays = call.node.engine.networks, call.node.engine.overlays
     config = read_create(body, networks.identify)
     named = [a.network for a in config.attachments]
     if len(named) < 2 or config.network in named:
@@ -131,9 +131,7 @@ async def create_container(call: Call) -> Answer:
     platform, images = read_asked_platform(call), call.node.images
     # Docker looks for networks at the start. Our own clients want no container of a typing error.
     name, awaits = query.text("name"), not query.flag("strict")
-    create = partial(
-        call.node.standalone.create, config, name=name, platform=platform, awaits=awaits
-    )
+    create = partial(call.node.engine.create, config, name=name, platform=platform, awaits=awaits)
     try:
         try:
             container = await create()
@@ -155,7 +153,7 @@ async def create_container(call: Call) -> Answer:
         warnings += platform_notices(images.platform, images.resolve(container.record.image))
     if any(point.propagation for point in config.mounts):
         warnings += await trio.to_thread.run_sync(propagation_notices, config.mounts)
-    warnings += pinning_notices(config.mounts, str(call.node.standalone.volumes.folder))
+    warnings += pinning_notices(config.mounts, str(call.node.engine.volumes.folder))
     if config.ports and config.network in (HOST_NETWORK, NO_NETWORK):
         warnings.append(f"Published ports are discarded when using {config.network} network mode")
     warnings += discarded_addresses(body, config.network)
@@ -187,7 +185,7 @@ async def start_container(call: Call) -> Answer:
     if call.request.query.text("checkpoint"):
         raise ApiError(501, "checkpoint: checkpoints are not supported")
     await call.request.body.read()
-    engine, container = call.node.standalone, _named(call)
+    engine, container = call.node.engine, _named(call)
     if engine.is_awaited(container):
         agent = call.request.headers.get("user-agent", "")
         await call.projects.wait_for_listener(agent, container.record.config.labels)
@@ -196,13 +194,13 @@ async def start_container(call: Call) -> Answer:
 
 async def stop_container(call: Call) -> Answer:
     container, (signal, grace) = _named(call), _end(call)
-    done = await call.node.standalone.stop(container, signal=signal, grace=grace)
+    done = await call.node.engine.stop(container, signal=signal, grace=grace)
     return Response(204 if done else 304)
 
 
 async def restart_container(call: Call) -> Answer:
     container, (signal, grace) = _named(call), _end(call)
-    await call.node.standalone.restart(container, signal=signal, grace=grace)
+    await call.node.engine.restart(container, signal=signal, grace=grace)
     return Response(204)
 
 
@@ -228,17 +226,17 @@ def _check_signal(text: str) -> None:
 async def kill_container(call: Call) -> Answer:
     container, signal = _named(call), call.request.query.text("signal") or "SIGKILL"
     _check_signal(signal)
-    await call.node.standalone.kill(container, signal)
+    await call.node.engine.kill(container, signal)
     return Response(204)
 
 
 async def pause_container(call: Call) -> Answer:
-    await call.node.standalone.pause(_named(call))
+    await call.node.engine.pause(_named(call))
     return Response(204)
 
 
 async def unpause_container(call: Call) -> Answer:
-    await call.node.standalone.unpause(_named(call))
+    await call.node.engine.unpause(_named(call))
     return Response(204)
 
 
@@ -250,7 +248,7 @@ async def wait_container(call: Call) -> Answer:
 
     # Where it stands now is noted before the head of the answer is out: the client starts the
     # container as soon as it has that.
-    waiting = call.node.standalone.waiter(found.container, condition)
+    waiting = call.node.engine.waiter(found.container, condition)
 
     async def produce(send: Send) -> None:
         await send(b'{"StatusCode":%d}\n' % await waiting())
@@ -264,7 +262,7 @@ async def remove_link(call: Call) -> Answer:
     found = find_container(call.node, name)
     if not call.request.query.flag("link"):
         raise NoSuch("container", f"{name}/{alias}")
-    await call.node.standalone.unlink(found.container, alias)
+    await call.node.engine.unlink(found.container, alias)
     return Response(204)
 
 
@@ -273,7 +271,7 @@ async def remove_container(call: Call) -> Answer:
     if query.flag("link"):
         raise ApiError(400, "link: name it as CONTAINER/ALIAS")
     force, volumes = query.flag("force"), query.flag("v")
-    await call.node.standalone.remove(_named(call), force=force, volumes=volumes)
+    await call.node.engine.remove(_named(call), force=force, volumes=volumes)
     return Response(204)
 
 
@@ -281,7 +279,7 @@ async def rename_container(call: Call) -> Answer:
     name = call.request.query.text("name")
     if not name:
         raise ApiError(400, "Neither old nor new names may be empty")
-    await call.node.standalone.rename(_named(call), name)
+    await call.node.engine.rename(_named(call), name)
     return Response(204)
 
 
@@ -318,7 +316,7 @@ async def _update(call: Call, found: Found, body: object) -> Answer:
         # Programs change one limit in what `inspect` shows, and send all of it back.
         if sent.take(name) != shown.get(name):
             fields.refuse(name, "cannot be changed while the container lives; make another one")
-    await call.node.standalone.update(
+    await call.node.engine.update(
         found.container, limits=changed, restart=restart if says else None
     )
     warnings = discarded(changed, call.node.supervisor.host.controls)

@@ -116,11 +116,11 @@ async def connected_containers(node: LocalNode, network: str) -> list[Found]:
 
 
 def _may_be_on(node: LocalNode, task_id: str, network: str) -> bool:
-    task = node.standalone.network.assignment.find(Kind.TASK, task_id, TaskAssignment)
+    task = node.engine.network.assignment.find(Kind.TASK, task_id, TaskAssignment)
     if task is None or network in (DEFAULT_NETWORK, task.template.network_mode):
         return True
     return any(one.network == network for one in task.endpoints) or any(
-        one.network == network for one in node.standalone.overrides.networks_of(task_id)
+        one.network == network for one in node.engine.overrides.networks_of(task_id)
     )
 
 
@@ -128,18 +128,18 @@ def _describe(
     node: LocalNode, by_hand: Callable[[Container], bool], of_task: Callable[[ContainerState], bool]
 ) -> Iterator[Found]:
     """Yield those that the two choose, each as it is when its turn comes."""
-    for id_ in list(node.standalone.containers):
-        if (container := node.standalone.containers.get(id_)) is not None and by_hand(container):
+    for id_ in list(node.engine.containers):
+        if (container := node.engine.containers.get(id_)) is not None and by_hand(container):
             yield _by_hand(node, container)
     for state in map(node.supervisor.state_of, list(node.supervisor.containers)):
-        if state is not None and node.standalone.tasks.has(state) and of_task(state):
+        if state is not None and node.engine.tasks.has(state) and of_task(state):
             yield _task_of(node, state)
 
 
 async def _gather(node: LocalNode, each: Iterator[Found]) -> list[Found]:
     """Without those that went meanwhile: the short id of a task's would mean its successor."""
     found = await in_turns(lambda one: one, each)
-    there = {*node.standalone.containers, *(state.id for state in node.standalone.tasks.states())}
+    there = {*node.engine.containers, *(state.id for state in node.engine.tasks.states())}
     return _newest_first(one for one in found if one.id in there)
 
 
@@ -148,8 +148,8 @@ def _newest_first(found: Iterable[Found]) -> list[Found]:
 
 
 def all_phases(node: LocalNode) -> list[Phase]:
-    by_hand = [container.phase for container in node.standalone.containers.values()]
-    return by_hand + [PHASES[state.status] for state in node.standalone.tasks.states()]
+    by_hand = [container.phase for container in node.engine.containers.values()]
+    return by_hand + [PHASES[state.status] for state in node.engine.tasks.states()]
 
 
 def keyed_ids(node: LocalNode, task: str = "") -> dict[str, str]:
@@ -160,7 +160,7 @@ def keyed_ids(node: LocalNode, task: str = "") -> dict[str, str]:
     """
     states = node.supervisor.beginning_with(task)
     own = sorted(
-        (s.id for s in states if node.standalone.tasks.has(s) and not sidecar_of(s.id)),
+        (s.id for s in states if node.engine.tasks.has(s) and not sidecar_of(s.id)),
         key=attempt_of,
     )
     latest = {task_of(id_): id_ for id_ in own}
@@ -178,17 +178,17 @@ async def users_of_images(node: LocalNode) -> dict[Digest, list[Found]]:
 
 def find_container(node: LocalNode, reference: str) -> Found:
     """Find it by id, name, a task's place, or the beginning of the id. Raises NoSuch, Ambiguous."""
-    if (container := node.standalone.containers.get(reference)) is not None:
+    if (container := node.engine.containers.get(reference)) is not None:
         return _by_hand(node, container)
     state = node.supervisor.state_of(reference) or node.supervisor.state_of(undotted(reference))
-    if state is not None and node.standalone.tasks.has(state):
+    if state is not None and node.engine.tasks.has(state):
         return _task_of(node, state)
     name = reference.removeprefix("/")
     if not name:
         raise NoSuch("container", reference)
-    local = node.standalone.table
+    local = node.engine.table
     named = [_by_hand(node, container)] if (container := local.named(name)) else []
-    if (state := node.supervisor.state_of(node.standalone.overrides.named(name))) is not None:
+    if (state := node.supervisor.state_of(node.engine.overrides.named(name))) is not None:
         return _task_of(node, state)
     if named and "." not in name:
         return named[0]
@@ -217,7 +217,7 @@ def _tasks_where(node: LocalNode, fits: Callable[[ContainerState], bool]) -> lis
 
 
 def _tasks_among(node: LocalNode, states: Iterable[ContainerState]) -> list[Found]:
-    return [_task_of(node, state) for state in states if node.standalone.tasks.has(state)]
+    return [_task_of(node, state) for state in states if node.engine.tasks.has(state)]
 
 
 def _tasks_named(node: LocalNode, name: str) -> list[Found]:
@@ -258,7 +258,7 @@ def _by_hand(node: LocalNode, container: Container) -> Found:
         runs=container.runs,
         is_up=container.is_up,
         state=container.state,
-        address=node.standalone.bridge_address_of(container.id) if container.is_up else "",
+        address=node.engine.bridge_address_of(container.id) if container.is_up else "",
         health=_shown(container.health, container.phase),
         error=container.error,
         fault=container.fault or container.damage,
@@ -277,14 +277,14 @@ def _reached(
     node: LocalNode, sandbox: str, ports: tuple[PublishedPort, ...]
 ) -> tuple[PublishedPort, ...]:
     """Return *ports*, unless they lead nowhere: the host has no way into a LAN, for example."""
-    topology = node.standalone.network.topology
+    topology = node.engine.network.topology
     if not ports or topology is None or sandbox in topology.port_addresses:
         return ports
     return () if any(port.sandbox == sandbox for port in topology.host_ports) else ports
 
 
 def _task_of(node: LocalNode, state: ContainerState) -> Found:
-    container = node.standalone.tasks.get(state)
+    container = node.engine.tasks.get(state)
     record = container.record
     if record.ports:
         record = record.changed(ports=_reached(node, task_of(state.id), record.ports))

@@ -149,7 +149,7 @@ def listed_ids(call: Call, task: str = "") -> dict[str, str]:
 def _link_names(node: LocalNode) -> dict[str, list[str]]:
     """Return `/web/db` and the like by the names of the containers that such links lead to."""
     names: dict[str, list[str]] = {}
-    for container in node.standalone.containers.values():
+    for container in node.engine.containers.values():
         for link in container.record.config.links:
             target, _, alias = link.partition(":")
             names.setdefault(target, []).append(f"/{container.name}/{alias}")
@@ -158,7 +158,7 @@ def _link_names(node: LocalNode) -> dict[str, list[str]]:
 
 async def sizes_of(node: LocalNode, containers: list[Found]) -> dict[str, dict[str, int]]:
     """SizeRw and SizeRootFs by the containers' ids, and InodesRw, which Docker has not."""
-    sizes = await node.standalone.sizes_of([one.container for one in containers])
+    sizes = await node.engine.sizes_of([one.container for one in containers])
     return {
         one.id: {"SizeRw": own, "SizeRootFs": own + image, "InodesRw": inodes}
         for one, (own, image, inodes) in zip(containers, sizes, strict=True)
@@ -199,7 +199,7 @@ INSPECT = on_any_node(inspect_container)
 
 async def write_found(call: Call, found: Found) -> dict[str, Any]:
     node = call.node
-    log_path = node.standalone.log_path(found.record)
+    log_path = node.engine.log_path(found.record)
     layers, work = _layers_of(found, os.path.dirname(log_path))
     document = write_container(
         found,
@@ -235,7 +235,7 @@ def _layers_of(found: Found, folder: str) -> tuple[tuple[str, ...], str]:
 
 
 def around_of(node: LocalNode) -> Around:
-    local = node.standalone
+    local = node.engine
     return Around(
         networks=local.networks.table,
         gateway=local.gateway,
@@ -249,7 +249,7 @@ def around_of(node: LocalNode) -> Around:
 
 
 def _has_lost(node: LocalNode, container: str, has: Attachment) -> bool:
-    host = node.standalone.network
+    host = node.engine.network
     # Before its first topology, a daemon that starts may not have read its assignment.
     return is_off_network(host.assignment, container, has) and host.topology is not None
 
@@ -282,7 +282,7 @@ async def container_logs(call: Call) -> Answer:
     times = LineTimes(call.request, options)
     read = times.to_read
     asked = {**_asked(read), "timed": read.timestamps, "piece_bytes": read.piece_bytes}
-    log = await call.node.standalone.logs(found.container, whole=True, **asked)
+    log = await call.node.engine.logs(found.container, whole=True, **asked)
     details = found.state.spec.log.attributes if found.state is not None else {}
     log = times.of(log, details)
     return _stream_logs(call, [log], times.to_write, details, terminal=found.config.tty)
@@ -481,7 +481,7 @@ def _is_on(node: LocalNode, found: Found, networks: tuple[str, ...]) -> bool:
     return any(
         BUILT_IN_IDS.get(one.network, one.network).startswith(networks)
         or one.name in networks
-        or node.standalone.networks.name_of(one.network) in networks
+        or node.engine.networks.name_of(one.network) in networks
         for one in found.config.attachments
     )
 

@@ -22,7 +22,7 @@ def forget_given_macs(node: LocalNode, body: Any) -> None:
     for endpoint in endpoints:
         match endpoint:
             case {"EndpointID": str(id_), "MacAddress": str(mac)}:
-                original = node.standalone.containers.get(id_)
+                original = node.engine.containers.get(id_)
                 has = original.record.config.attachments if original else ()
                 if any(one.mac == mac and not one.asked_mac for one in has):
                     del endpoint["MacAddress"]

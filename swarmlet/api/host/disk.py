@@ -126,7 +126,7 @@ async def _steps(node: LocalNode) -> list[dict[str, Any]]:
 
 async def prune_containers(call: Call) -> Answer:
     filters = read_prune_filters(call.request.query)
-    engine = call.node.standalone
+    engine = call.node.engine
     removed, freed = [], 0
     for container in list(engine.containers.values()):
         record = container.record

@@ -37,7 +37,7 @@ async def look_for_sources(
         await wait_for_servers(paths)
         late = await touch(paths, lambda: [path for path in paths if missing_disk([path])])
         missing = await touch(paths, lambda: [path for path in paths if not os.path.exists(path)])
-    found = await trio.to_thread.run_sync(partial(_describe, node.standalone.volumes, volumes))
+    found = await trio.to_thread.run_sync(partial(_describe, node.engine.volumes, volumes))
     return {"Missing": missing, "Late": late, "Volumes": found}
 
 

@@ -69,14 +69,14 @@ async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
             address = IPv6Address(asked["ipv6"])
         except ValueError as exc:
             raise ApiError(400, f"ipv6: {exc}") from exc
-        return write_checked(await check_by_ipv6(node.standalone.network, address))
-    records = list(node.standalone.table.records())
+        return write_checked(await check_by_ipv6(node.engine.network, address))
+    records = list(node.engine.table.records())
     attached = set(asked["attached"].split(","))
-    assignment, why = node.standalone.network.assignment, node.standalone.overlays.why_lost
+    assignment, why = node.engine.network.assignment, node.engine.overlays.why_lost
     lost = tuple(lost_addresses(assignment, records, asked["network"], why))  # of the same moment
-    checked = await check(node.standalone.network, asked["network"], records, attached)
+    checked = await check(node.engine.network, asked["network"], records, attached)
     checked = replace(checked, faults=(*lost, *checked.faults))
-    if checked.faults and node.standalone.network.surroundings.view.lacks_address:
+    if checked.faults and node.engine.network.surroundings.view.lacks_address:
         # Nothing from other hosts arrives then, and each way would blame a firewall.
         cause = Fault("", "this host", "underlay", advice_for_lost(node.status.address))
         checked = replace(checked, faults=(cause,))
@@ -86,7 +86,7 @@ async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
 async def _expose(node: LocalNode, _: Mapping[str, str]) -> object:
     from swarmlet.network.check.exposure import exposed, write_exposed
 
-    return write_exposed(await exposed(node.standalone.network, node.standalone.table.records()))
+    return write_exposed(await exposed(node.engine.network, node.engine.table.records()))
 
 
 ROUTES = (

@@ -110,7 +110,7 @@ async def list_networks(call: Call) -> Answer:
 
 async def _look_around(node: LocalNode) -> None:
     """Notice a new network interface; a host without containers checks at no other time."""
-    host = await node.standalone.network.surroundings.look()
+    host = await node.engine.network.surroundings.look()
     if node.control is not None:
         node.control.see_own_host(host)
 
@@ -127,7 +127,7 @@ def _known_rows(call: Call) -> list[dict[str, Any]]:
 
         return swarm.rows_of(view, call.request.query)
     filters = parse_filters(call.request.query, FILTERS)
-    assigned = call.node.standalone.network.assignment.all(Kind.NETWORK, NetworkView)
+    assigned = call.node.engine.network.assignment.all(Kind.NETWORK, NetworkView)
     return [row for row in map(write_assigned, assigned) if _row_matches(row, filters, call.node)]
 
 
@@ -148,11 +148,11 @@ async def _ask_cluster(call: Call) -> list[dict[str, Any]] | None:
 
 
 def _built_in(node: LocalNode, name: str) -> dict[str, Any]:
-    return write_built_in(name, node.standalone.gateway, node.standalone.network.common_mtu_bytes)
+    return write_built_in(name, node.engine.gateway, node.engine.network.common_mtu_bytes)
 
 
 def _local_rows(node: LocalNode) -> list[dict[str, Any]]:
-    networks = node.standalone.networks
+    networks = node.engine.networks
     built_in = [(name, _built_in(node, name)) for name in BUILT_IN]
     others = [(network.id, write_local_network(network)) for network in networks.table.values()]
     others += [(config.id, write_config(config)) for config in networks.configs.values()]
@@ -163,7 +163,7 @@ def _local_rows(node: LocalNode) -> list[dict[str, Any]]:
 def _row_matches(row: Mapping[str, Any], filters: Filters, node: LocalNode) -> bool:
     if "dangling" in filters:
         may_dangle = row["Scope"] == "local" and row["Name"] not in BUILT_IN
-        unused = may_dangle and not node.standalone.networks.users(row["Id"])
+        unused = may_dangle and not node.engine.networks.users(row["Id"])
         if unused is not wants_true(filters, "dangling"):
             return False
     return (
@@ -193,7 +193,7 @@ async def inspect_network(call: Call) -> Answer:
         return await answer_as(call, Right.READ, swarm.inspect_network)
     answer = await _inspect_in_swarm(call, name)
     tasks = any(TASK_ID in s.spec.annotations for s in call.node.supervisor.containers.values())
-    here = [c.record.config.attachments for c in call.node.standalone.containers.values()]
+    here = [c.record.config.attachments for c in call.node.engine.containers.values()]
     others = any(attachment.swarm for attachments in here for attachment in attachments)
     if isinstance(answer, Upgraded) or not (tasks or others):
         return answer
@@ -213,7 +213,7 @@ async def _inspect_in_swarm(call: Call, name: str) -> Answer:
     answer = await _answer_of_swarm(call, Right.READ, swarm.inspect_network)
     if not _is_unavailable(answer):
         return answer
-    assigned = list(call.node.standalone.network.assignment.all(Kind.NETWORK, NetworkView))
+    assigned = list(call.node.engine.network.assignment.all(Kind.NETWORK, NetworkView))
     found = [network for network in assigned if name in (network.id, network.name)]
     # A shorter beginning of an id may well be the name of a network that this node is not on.
     if not found and len(name) >= SHORT_ID:
@@ -252,12 +252,12 @@ async def _inspect_local(node: LocalNode, name: str) -> dict[str, Any] | None:
     warnings = []
     if name in BUILT_IN:
         row, network = _built_in(node, name), name
-        row["Containers"] = await _containers_on(node, network, str(node.standalone.gateway))
+        row["Containers"] = await _containers_on(node, network, str(node.engine.gateway))
     else:
-        if (config := node.standalone.networks.find_config(name)) is not None:
+        if (config := node.engine.networks.find_config(name)) is not None:
             return write_config(config)
         try:
-            found = node.standalone.networks.find(name)
+            found = node.engine.networks.find(name)
         except NoSuch:
             return None
         row, network = write_local_network(found), found.id
@@ -267,7 +267,7 @@ async def _inspect_local(node: LocalNode, name: str) -> dict[str, Any] | None:
     held = [
         one[key] for one in row["Containers"].values() for key in ("IPv4Address", "IPv6Address")
     ]
-    warnings += node.standalone.networks.faults([network])[network]
+    warnings += node.engine.networks.faults([network])[network]
     return with_warnings(row | write_status(row, held), warnings)
 
 
@@ -315,7 +315,7 @@ async def _create_in_swarm(call: Call) -> Answer:
 async def _create(call: Call, body: Any) -> Answer:
     source = config_source(body)
     if source:
-        config = call.node.standalone.networks.find_config(source)
+        config = call.node.engine.networks.find_config(source)
         if config is None:
             raise ApiError(404, f"configuration network {source} not found")
         body = with_config(body, config.name, config.document)
@@ -327,7 +327,7 @@ async def _create(call: Call, body: Any) -> Answer:
         _refuse_taken(Fields(body).text("Name"), _local_rows(call.node))
         return await _create_in_swarm(call)
     _refuse_taken(asked.name, await _rows_of_cluster(call))
-    network = await call.node.standalone.networks.create(
+    network = await call.node.engine.networks.create(
         asked.name,
         ipv4=asked.ipv4,
         subnet=asked.ipam.subnet,
@@ -346,14 +346,14 @@ async def _create(call: Call, body: Any) -> Answer:
         more=asked.more,
         unused=[asked.ipam.ipv6] if asked.ipam.ipv6 and not asked.ipv6 else (),
     )
-    await call.node.standalone.sandboxes.follow_networks()
+    await call.node.engine.sandboxes.follow_networks()
     warnings = filter(None, (warning_for(asked, is_own), *name_warnings(network)))
     return json_response({"Id": network.id, "Warning": "; ".join(warnings)}, 201)
 
 
 async def _create_config(call: Call, name: str, body: dict[str, Any]) -> Answer:
     settings = {key: value for key, value in body.items() if key.lower() != "configonly"}
-    config = await call.node.standalone.networks.create_config(name, json.dumps(settings))
+    config = await call.node.engine.networks.create_config(name, json.dumps(settings))
     return json_response({"Id": config.id, "Warning": ""}, 201)
 
 
@@ -368,8 +368,8 @@ async def remove_network(call: Call) -> Answer:
     name = name_of_built_in(call.params["id"])
     if call.request.peer is None:
         try:
-            await call.node.standalone.networks.remove(name)
-            await call.node.standalone.sandboxes.follow_networks()
+            await call.node.engine.networks.remove(name)
+            await call.node.engine.sandboxes.follow_networks()
             return Response(204)
         except NoSuch:
             if call.node.status.state is LocalState.INACTIVE:
@@ -393,7 +393,7 @@ async def connect_network(call: Call) -> Answer:
     network = name_of_built_in(call.params["id"])
     asked = read_endpoint(network, endpoint)
     found = find_container(call.node, reference)
-    await call.node.standalone.connect(found.container, network, asked)
+    await call.node.engine.connect(found.container, network, asked)
     return Response(200)
 
 
@@ -404,7 +404,7 @@ async def disconnect_network(call: Call) -> Answer:
     found = find_container(call.node, reference)
     network = name_of_built_in(call.params["id"])
     try:
-        await call.node.standalone.disconnect(found.container, network)
+        await call.node.engine.disconnect(found.container, network)
     except NoSuch as exc:
         # Of the swarm's networks the host knows only those that the container is on.
         if exc.kind == "network" and _is_among(network, await _rows_of_cluster(call)):
@@ -424,14 +424,14 @@ async def prune_networks(call: Call) -> Answer:
 
         return await answer_as(call, Right.MANAGE, swarm.PRUNE)
     filters = read_prune_filters(call.request.query)
-    local = call.node.standalone.networks
+    local = call.node.engine.networks
     removed = []
     for network in list(local.table.values()):
         if not local.users(network.id) and may_prune(filters, network.labels, network.created_at):
             with suppress(NoSuch, Forbidden):  # another call has removed or joined it meanwhile
                 await local.remove(network.id)
                 removed.append(network.name)
-    await call.node.standalone.sandboxes.follow_networks()
+    await call.node.engine.sandboxes.follow_networks()
     of_swarm, refusal = await _prune_in_swarm(call)
     tell_prune(call, "network", 0)
     answer = json_response({"NetworksDeleted": removed + of_swarm or None})

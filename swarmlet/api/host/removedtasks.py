@@ -34,6 +34,6 @@ def _departs(node: LocalNode, state: ContainerState) -> bool:
     id_ = state.spec.annotations.get(TASK_ID)
     if not id_ or state.exit is None or time.time() - state.exit.finished_at > GONE_WITHIN:
         return False
-    task = node.standalone.network.assignment.find(Kind.TASK, id_, TaskAssignment)
+    task = node.engine.network.assignment.find(Kind.TASK, id_, TaskAssignment)
     # A service that was removed has its id for a name.
     return task is None or task.desired is Desired.REMOVE or task.service_name == task.service

@@ -211,18 +211,18 @@ async def info(call: Call) -> Answer:
         "FirewallBackend": {"Driver": "nftables"},
         "GenericResources": None,
     }
-    if (pools := node.standalone.networks.pools) != POOLS:  # Docker shows those that were set
+    if (pools := node.engine.networks.pools) != POOLS:  # Docker shows those that were set
         document["DefaultAddressPools"] = [{"Base": str(net), "Size": size} for net, size in pools]
     kinds = (await trio.to_thread.run_sync(read_registry)).kinds
     names = [f"{kind}={name}" for kind, devices in kinds.items() for name in devices]
     document["DiscoveredDevices"] = [{"Source": "cdi", "ID": name} for name in names]
     disk = await trio.to_thread.run_sync(disk_fault, here.state_dir)
     faults = [f"the disk of {here.state_dir} is {disk}: {advice_for(disk)}"] if disk else []
-    if node.standalone.network.surroundings.view.lacks_address and here.in_swarm:
+    if node.engine.network.surroundings.view.lacks_address and here.in_swarm:
         faults.append(advice_for_lost(here.address))
-    faults += filter(None, (node.standalone.network.encryption_fault,))
-    faults += filter(None, (here.registry_fault, node.standalone.networks.damage))
-    containers = node.standalone.containers.values()
+    faults += filter(None, (node.engine.network.encryption_fault,))
+    faults += filter(None, (here.registry_fault, node.engine.networks.damage))
+    containers = node.engine.containers.values()
     faults += (f"container {one.name} cannot run: {one.damage}" for one in containers if one.damage)
     document["Warnings"] = [f"WARNING: {text}" for text in faults] or None
     document |= container_counts(node)
@@ -281,7 +281,7 @@ def write_registries(policy: RegistryPolicy) -> dict[str, Any]:
 
 async def encryption(call: Call) -> Answer:
     """The UDP ports of this node's encrypted networks, if any, and what it lacks for them."""
-    network = call.node.standalone.network
+    network = call.node.engine.network
     with trio.move_on_after(SUMMARY_SECONDS):  # `init` and `join` ask at once
         await network.wait_assigned()
     network.surroundings.look_at_ports()

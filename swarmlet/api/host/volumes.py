@@ -59,14 +59,14 @@ _listing = trio.CapacityLimiter(1)
 
 
 async def _all_volumes(node: LocalNode) -> dict[str, VolumeRecord]:
-    return await trio.to_thread.run_sync(node.standalone.volumes.all, limiter=_listing)
+    return await trio.to_thread.run_sync(node.engine.volumes.all, limiter=_listing)
 
 
 async def list_volumes(call: Call) -> Answer:
     filters = parse_filters(call.request.query, FILTERS)
     dangling = wants_true(filters, "dangling") if "dangling" in filters else None
     found = await _all_volumes(call.node)
-    used = call.node.standalone.volume_users.all()
+    used = call.node.engine.volume_users.all()
     chosen = [
         record
         for record in with_pattern(filters, "name", list(found.values()), lambda one: (one.name,))
@@ -91,7 +91,7 @@ def write_volume(node: LocalNode, record: VolumeRecord) -> dict[str, Any]:
         "CreatedAt": timestamp(record.created_at),
         "Driver": DRIVER,
         "Labels": _labels(record) or None,
-        "Mountpoint": str(node.standalone.volumes.data(record.name)),
+        "Mountpoint": str(node.engine.volumes.data(record.name)),
         "Name": record.name,
         "Options": masked(record.options) or None,
         "Scope": "local",
@@ -101,10 +101,10 @@ def write_volume(node: LocalNode, record: VolumeRecord) -> dict[str, Any]:
 async def measured_volumes(node: LocalNode) -> list[dict[str, Any]]:
     """Every volume with its size and how many containers have it."""
     found = await _all_volumes(node)
-    used = node.standalone.volume_users.all()
+    used = node.engine.volume_users.all()
     # As in Docker: the size of a mounted file system is not counted.
     plain = [name for name, record in found.items() if not record.options]
-    measured = await measure_trees(await in_turns(node.standalone.volumes.data, plain))
+    measured = await measure_trees(await in_turns(node.engine.volumes.data, plain))
     sizes = dict(zip(plain, measured, strict=True))
 
     def write(name: str) -> dict[str, Any]:
@@ -123,7 +123,7 @@ async def create_volume(call: Call) -> Answer:
         check_driver(driver, "Driver")
     except BadVolume as exc:
         raise ApiError(404, str(exc)) from None  # for Docker it is a plugin that is not found
-    record = await call.node.standalone.create_volume(name, labels=labels, options=options)
+    record = await call.node.engine.create_volume(name, labels=labels, options=options)
     return json_response(write_volume(call.node, record), 201)
 
 
@@ -133,7 +133,7 @@ async def inspect_volume(call: Call) -> Answer:
 
 async def remove_volume(call: Call) -> Answer:
     try:
-        name, engine = (await _find(call)).name, call.node.standalone
+        name, engine = (await _find(call)).name, call.node.engine
         await wait_departed(call.node, engine.volume_users.of(name))
         await engine.remove_volume(name)
     except NoSuch:
@@ -148,7 +148,7 @@ async def send_volume(call: Call) -> Answer:
 
     if not call.request.query.flag("stale"):
         await _refuse_stale_copy(call.node, call.params["name"])
-    name, engine = (await _find(call)).name, call.node.standalone
+    name, engine = (await _find(call)).name, call.node.engine
 
     async def produce(send: Send) -> None:
         try:
@@ -173,7 +173,7 @@ async def _refuse_stale_copy(node: LocalNode, name: str) -> None:
 
     Without a leader nothing is refused: a site that is cut off needs its backups most.
     """
-    engine = node.standalone
+    engine = node.engine
     by_hand = (user for user in engine.volume_users.of(name) if user in engine.containers)
     if not node.status.in_swarm or any(by_hand):  # for those it is the real one
         return
@@ -207,7 +207,7 @@ async def _receive_volume(call: Call) -> Response:
     """Make the volume of a tar. One that holds something is left alone."""
     from swarmlet.engine.files import archives
 
-    name, engine = call.params["name"], call.node.standalone
+    name, engine = call.params["name"], call.node.engine
     is_new = await trio.to_thread.run_sync(engine.volumes.find, name) is None
     if is_new:
         await engine.create_volume(name, labels={}, options={})
@@ -235,7 +235,7 @@ async def _receive_volume(call: Call) -> Response:
 
 async def _find(call: Call) -> VolumeRecord:
     name = call.params["name"]
-    record = await trio.to_thread.run_sync(call.node.standalone.volumes.find, name)
+    record = await trio.to_thread.run_sync(call.node.engine.volumes.find, name)
     if record is None:
         raise NoSuch("volume", name)
     return record
@@ -281,7 +281,7 @@ async def prune_volumes(call: Call) -> Answer:
     every = every or ("all" in filters and wants_true(filters, "all"))
     await wait_departed(call.node)
     found = await _all_volumes(call.node)
-    volumes, used = call.node.standalone.volumes, call.node.standalone.volume_users.all()
+    volumes, used = call.node.engine.volumes, call.node.engine.volume_users.all()
     removed, freed = [], 0
     unused = {
         name: record
@@ -294,7 +294,7 @@ async def prune_volumes(call: Call) -> Answer:
         if await trio.to_thread.run_sync(volumes.damage, name):
             continue  # it may have options, or a label that spares it
         with suppress(Conflict, NoSuch):
-            freed += await call.node.standalone.remove_volume(name)
+            freed += await call.node.engine.remove_volume(name)
             removed.append(name)
     tell_prune(call, "volume", freed)
     return json_response({"VolumesDeleted": removed, "SpaceReclaimed": freed})

@@ -32,7 +32,7 @@ async def test_a_prune_spares_pods(monkeypatch: pytest.MonkeyPatch) -> None:
         record = Mock(id=name, config=read_create(made), created_at=0)
         ended = {"phase": Mock(value="exited"), "is_starting": False}
         engine.containers[name] = Mock(record=record, damage="", **ended)
-    await disk.prune_containers(Mock(node=Mock(standalone=engine, supervisor=Mock(containers={}))))
+    await disk.prune_containers(Mock(node=Mock(engine=engine, supervisor=Mock(containers={}))))
     engine.remove.assert_awaited_once_with(engine.containers["mine"])
 
 

@@ -168,7 +168,7 @@ async def test_a_stop_ends_a_start_that_waits_for_a_server(node, monkeypatch):
             await node.call("StartContainer", container_id=id_)
 
     def waits():
-        return node.host.run("pgrep", "-f", "standalone.mounter", check=False)
+        return node.host.run("pgrep", "-f", "volumes.mounthelper", check=False)
 
     for id_, stop in (
         (first, partial(node.call, "RemoveContainer", container_id=first)),
