@@ -27,7 +27,7 @@ from swarmlet.manager.assignments import Assignments, Plan
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.decisions import Attempt, Decision, Decisions, Steps, straight
 from swarmlet.manager.levels import OLDEST
-from swarmlet.manager.nodetasks import roster_of
+from swarmlet.manager.nodetasks import by_node_of
 from swarmlet.manager.sessions import TOLD_A_STEP
 from swarmlet.manager.taskindex import TaskIndex
 from swarmlet.manager.view import View, is_wanted
@@ -98,7 +98,7 @@ class Scene:
     def __init__(self, report: Report, side: str, title: str, shape: Shape) -> None:
         self._report, self._side = report, side
         self._title = title and f"{title}, "
-        self._census, self._misfits = TaskIndex(), scheduler.Misfits()
+        self._task_index, self._misfits = TaskIndex(), scheduler.Misfits()
         self._rng = random.Random(1)
         nodes = [_node(number) for number in range(NODES if side == OURS else NODES // 10)]
         services = shape(len(nodes))
@@ -141,7 +141,7 @@ class Scene:
         def steps() -> Iterator[None]:
             """As the store does, it keeps no earlier state: the collector would go through all."""
             state = self.view.state
-            rng, holdings = self._rng, self._census.holdings_in(state)
+            rng, holdings = self._rng, self._task_index.address_counts_in(state)
             made = changes_of(state, decisions, term=1, now=NOW, rng=rng, holdings=holdings)
             for change, _ in made:
                 state, _ = apply(state, change, index=state.index + 1, entry_term=1)
@@ -155,7 +155,7 @@ class Scene:
         found: list[Decision] = []
 
         def steps() -> Iterator[None]:
-            found.extend((yield from role(self.view, straight, self._census)))
+            found.extend((yield from role(self.view, straight, self._task_index)))
             yield
 
         self.longest(what, steps())
@@ -166,7 +166,7 @@ class Scene:
 
         def steps() -> Iterator[None]:
             decisions, explanations = yield from scheduler.schedule_in_steps(
-                self.view, straight, self._census, self._misfits
+                self.view, straight, self._task_index, self._misfits
             )
             found.extend(decisions)
             self.view = dataclasses.replace(self.view, explanations=explanations)
@@ -222,8 +222,8 @@ class Scene:
         made: list[Assignments] = []
 
         def steps() -> Iterator[None]:
-            roster = yield from roster_of(self.view, before.roster if before else None)
-            assignments = Assignments(self.view, self.holders, before=before, roster=roster)
+            roster = yield from by_node_of(self.view, before.roster if before else None)
+            assignments = Assignments(self.view, self.holders, before=before, by_node=roster)
             made.append(assignments)
             yield from assignments.prepare()
             for number, node in enumerate(self.view.state.nodes, 1):

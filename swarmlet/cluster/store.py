@@ -33,7 +33,7 @@ from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
 logger = logging.getLogger(__name__)
 
 #: Seconds that a writer waits for a quorum.
-PROPOSE_PATIENCE = 10.0
+PROPOSE_TIMEOUT = 10.0
 COMMAND_FORMAT = b"\x01"
 
 
@@ -141,7 +141,7 @@ class Store:
         self,
         change: Change,
         *,
-        patience: float = PROPOSE_PATIENCE,
+        patience: float = PROPOSE_TIMEOUT,
         bytes_max: int = STEP_BYTES_MAX,
     ) -> int:
         """Commit *change* and return the index it has; its effect is in the state by then.

@@ -58,7 +58,7 @@ logger = logging.getLogger(__name__)
 
 ATTEMPTS_MAX = 5
 #: Seconds that the leader may take over a join that was handed on.
-HANDED_ON_PATIENCE = 20.0
+HANDED_ON_TIMEOUT = 20.0
 
 
 class ManagerEnrolment:
@@ -199,7 +199,7 @@ class ManagerEnrolment:
 
     async def _hand_on(self, request: JoinRequest) -> Issued | JoinPending | JoinRefused:
         try:
-            with trio.fail_after(HANDED_ON_PATIENCE):
+            with trio.fail_after(HANDED_ON_TIMEOUT):
                 leader = await self._dial_leader()
                 async with leader:
                     await leader.send(request)

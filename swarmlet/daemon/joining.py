@@ -33,7 +33,7 @@ from swarmlet.daemon.config import (
     parse_address,
     remove_log,
 )
-from swarmlet.daemon.listeners import open_doors
+from swarmlet.daemon.listeners import open_node_port
 from swarmlet.engine.host import advice_for
 from swarmlet.engine.taskids import TASK_ID
 from swarmlet.files.trees import remove_all
@@ -192,10 +192,10 @@ async def forget_cluster(settings: Settings, vault: Vault) -> None:
 async def _check_port(reach: Reach) -> None:
     """Before a manager is asked: it would list a node that never comes, and use up the token."""
     try:
-        doors = await open_doors(*parse_address(reach.listen), ipv6=":" in reach.advertise)
+        node_port = await open_node_port(*parse_address(reach.listen), ipv6=":" in reach.advertise)
     except OSError as exc:
         raise BadRequest(exc.strerror or str(exc)) from exc
-    doors.close()
+    node_port.close()
 
 
 def _check_room(state_dir: Path, needed_kib: int) -> None:

@@ -35,7 +35,7 @@ class NodeListeners:
             listener.socket.close()
 
 
-async def open_doors(host: str, port: int, *, ipv6: bool = False) -> NodeListeners:
+async def open_node_port(host: str, port: int, *, ipv6: bool = False) -> NodeListeners:
     """Open them at *host*, 0.0.0.0 for every address. With *ipv6* other nodes use that.
 
     Raises OSError, with what to do if another program has the port.
@@ -44,23 +44,23 @@ async def open_doors(host: str, port: int, *, ipv6: bool = False) -> NodeListene
     if ipv6 and host == EVERY_ADDRESS:
         host = "::"
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    doors = NodeListeners(listeners, trio.socket.socket(family, socket.SOCK_DGRAM))
+    node_port = NodeListeners(listeners, trio.socket.socket(family, socket.SOCK_DGRAM))
     try:
-        await _bind(doors.datagrams, host, port)
+        await _bind(node_port.datagrams, host, port)
     except OSError:
-        doors.close()
+        node_port.close()
         raise
-    return doors
+    return node_port
 
 
 async def open_when_possible(
     host: str, port: int, *, ipv6: bool = False, quiet_seconds: float = 0.0
 ) -> NodeListeners:
-    """As open_doors(), but wait for the address to come and the port to be free."""
+    """As open_node_port(), but wait for the address to come and the port to be free."""
     complains_at = trio.current_time() + quiet_seconds
     while True:
         try:
-            doors = await open_doors(host, port, ipv6=ipv6)
+            node_port = await open_node_port(host, port, ipv6=ipv6)
         except OSError as exc:
             if trio.current_time() >= complains_at:
                 logger.warning("not listening, tried again every second reason=%s", exc)
@@ -68,7 +68,7 @@ async def open_when_possible(
             await trio.sleep(LISTEN_RETRY)
         else:
             logger.info("listening address=%s port=%d", host, port)
-            return doors
+            return node_port
 
 
 async def follow_detour(
@@ -83,8 +83,10 @@ async def follow_detour(
     """
 
     async def serve_at(own: str) -> None:
-        with closing(await open_when_possible(own, port, quiet_seconds=DETOUR_SECONDS)) as doors:
-            await serve(doors)
+        with closing(
+            await open_when_possible(own, port, quiet_seconds=DETOUR_SECONDS)
+        ) as node_port:
+            await serve(node_port)
 
     if host == EVERY_ADDRESS or is_loopback(host):
         return

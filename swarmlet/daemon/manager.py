@@ -37,7 +37,7 @@ from swarmlet.daemon.imagepinning import LateImages
 from swarmlet.daemon.logkeys import LogKeyKeeper, keys_for_raft
 from swarmlet.daemon.rafttransport import RaftLink
 from swarmlet.daemon.splitbrain import (
-    FIRST_PATIENCE,
+    FIRST_TIMEOUT,
     PATIENCE,
     PERIOD,
     SplitBrainDetector,
@@ -136,11 +136,11 @@ def explain(failure: BaseException, folder: Path) -> str | None:
 
 EPOCH_BITS = 62
 #: Seconds that a change of Raft's membership may take.
-MEMBERSHIP_PATIENCE = 30.0
+MEMBERSHIP_TIMEOUT = 30.0
 #: Seconds until a refused change of membership is tried again.
 MEMBERSHIP_RETRY = 2.0
 #: Seconds for a new leader to have its own entry committed and applied.
-CATCH_UP_PATIENCE = 10.0
+CATCH_UP_TIMEOUT = 10.0
 #: Seconds for a majority to confirm its leader, before the status is looked at again.
 CONFIRM_SECONDS = 1.0
 #: Seconds from one try to hand leadership over to the next: no change is made during one.
@@ -282,13 +282,13 @@ class Manager:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._end_with_term, status.term, nursery.cancel_scope)
             try:
-                await self.replica.read_index(timeout=CATCH_UP_PATIENCE)
+                await self.replica.read_index(timeout=CATCH_UP_TIMEOUT)
                 if self.founding is not None and self.store.state.cluster is None:
                     await self._found(self.founding, status.term)
                 await self._be_reborn(status)
                 if self.led_until == -math.inf:  # it may have been off during a recovery
                     others = status.configuration.servers()
-                    await self._look_for_successor(others, FIRST_PATIENCE)
+                    await self._look_for_successor(others, FIRST_TIMEOUT)
             except (ReadTimedOut, StoreNotLeader, OutcomeUnknown, ChangeConflict) as exc:
                 logger.warning("leadership not started term=%d reason=%s", status.term, exc)
                 await trio.sleep(1.0)
@@ -375,7 +375,7 @@ class Manager:
     async def wait_current(self) -> None:
         """Return once the store here has everything that was committed before the call."""
         try:
-            await self.replica.read_index(timeout=CATCH_UP_PATIENCE)
+            await self.replica.read_index(timeout=CATCH_UP_TIMEOUT)
         except ReadTimedOut as exc:
             raise StoreNotLeader(str(exc), None) from exc
 
@@ -388,7 +388,7 @@ class Manager:
     async def has_leader(self) -> bool:
         """Whether one leads; in doubt, yes. The status misses a majority that was lost just now."""
         patience = CONFIRM_SECONDS + 2 * max(self._round_trips(), default=0.0)
-        with trio.move_on_after(CATCH_UP_PATIENCE):
+        with trio.move_on_after(CATCH_UP_TIMEOUT):
             while (status := self.status) is not None and status.leader is not None:
                 with suppress(ReadTimedOut):
                     await self.replica.read_index(timeout=patience)
@@ -519,20 +519,20 @@ class Manager:
                     case AddLearner(node, server):
                         context = self._context_of(node, server)
                         await self.replica.add_learner(
-                            ServerId(server), context, timeout=MEMBERSHIP_PATIENCE
+                            ServerId(server), context, timeout=MEMBERSHIP_TIMEOUT
                         )
                         logger.info("manager added node=%s server=%x", node, server)
                     case Promote(node, server):
-                        await self.replica.promote(ServerId(server), timeout=MEMBERSHIP_PATIENCE)
+                        await self.replica.promote(ServerId(server), timeout=MEMBERSHIP_TIMEOUT)
                         logger.info("manager votes node=%s server=%x", node, server)
                     case Demote(server):
                         step = ServerChange(ChangeKind.ADD_LEARNER, ServerId(server))
                         await self.replica.change_membership(
-                            Change((step,)), timeout=MEMBERSHIP_PATIENCE
+                            Change((step,)), timeout=MEMBERSHIP_TIMEOUT
                         )
                         logger.info("manager no longer votes server=%x", server)
                     case Remove(server):
-                        await self.replica.remove(ServerId(server), timeout=MEMBERSHIP_PATIENCE)
+                        await self.replica.remove(ServerId(server), timeout=MEMBERSHIP_TIMEOUT)
                         logger.info("manager removed server=%x", server)
                     case SetRole(node, role):
                         await self._set_role(leadership, node, role)

@@ -72,13 +72,13 @@ logger = logging.getLogger(__name__)
 #: Seconds that init waits for its own vote and the first entries: for slow machines.
 FOUND_PATIENCE = 120.0
 #: Seconds that join and a change of role wait for the first session; the node goes on trying.
-SESSION_PATIENCE = 15.0
+SESSION_TIMEOUT = 15.0
 #: Seconds for which a worker stays active without a session: its calls wait for the next leader.
 BETWEEN_LEADERS = 5.0
 #: Seconds that join then waits for a manager's vote, which it gets when it has the log.
-VOTE_PATIENCE = 15.0
+VOTE_TIMEOUT = 15.0
 #: Seconds that a leaving node waits for the role that the swarm wants of it.
-ROLE_PATIENCE = 15.0
+ROLE_TIMEOUT = 15.0
 #: Seconds of these that a manager without a leader waits to hear that it was demoted.
 DEMOTION_PATIENCE = 5.0
 #: What long lines add to a change of role. A leader hands over first, and all find the next one.
@@ -347,7 +347,7 @@ class MembershipController:
         await self._restart_node(work)
         assert self.node is not None
         # Clients ask next where to join, and only its session tells the state of a new address.
-        with trio.move_on_after(SESSION_PATIENCE):
+        with trio.move_on_after(SESSION_TIMEOUT):
             await self.node.agent.link.wait_connected()
 
     def sharing(self, local: LocalNode) -> NodeSharing:
@@ -420,7 +420,7 @@ class MembershipController:
                 finally:
                     self._pending = False
                 node = await self._begin(membership, credentials)
-                with trio.move_on_after(SESSION_PATIENCE):
+                with trio.move_on_after(SESSION_TIMEOUT):
                     await node.agent.link.wait_connected()
             except BaseException:
                 with trio.CancelScope(shield=True):
@@ -429,7 +429,7 @@ class MembershipController:
             logger.info("cluster joined cluster=%s node=%s", node.cluster_id, node.id)
         if node.manager is not None:
             # Whoever has joined a third manager may stop another one next.
-            with trio.move_on_after(VOTE_PATIENCE + ROLE_ROUND_TRIPS * self._round_trip()):
+            with trio.move_on_after(VOTE_TIMEOUT + ROLE_ROUND_TRIPS * self._round_trip()):
                 await node.manager.wait_for_voters()
         return node.id
 
@@ -522,7 +522,7 @@ class MembershipController:
     async def _wait_for_role(self) -> None:
         """A manager that was demoted a moment ago is a worker soon."""
         longer = ROLE_ROUND_TRIPS * self._round_trip()
-        with trio.move_on_after(ROLE_PATIENCE + longer):
+        with trio.move_on_after(ROLE_TIMEOUT + longer):
             while (node := self.node) is not None and node.manager is not None:
                 gone = self._node_gone
                 with trio.move_on_after(DEMOTION_PATIENCE + longer / 2):
@@ -543,7 +543,7 @@ class MembershipController:
             if node is None:
                 return
             # The session ends on purpose: the node is not looking for its managers.
-            until = self._excused_until = trio.current_time() + SESSION_PATIENCE
+            until = self._excused_until = trio.current_time() + SESSION_TIMEOUT
             self._round_trip_before = node.calls.round_trip(None)
             await node.stop(back_in=BACK_IN)
             await self._end()

@@ -30,7 +30,12 @@ from swarmlet.daemon.config import Membership, Settings, parse_address, present_
 from swarmlet.daemon.gossip import NodeGossip
 from swarmlet.daemon.imagesharing import NodeSharing
 from swarmlet.daemon.joining import open_journal
-from swarmlet.daemon.listeners import NodeListeners, follow_detour, open_doors, open_when_possible
+from swarmlet.daemon.listeners import (
+    NodeListeners,
+    follow_detour,
+    open_node_port,
+    open_when_possible,
+)
 from swarmlet.daemon.peercalls import Calls
 from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import run_once_there_is_room, see_to_log
@@ -222,7 +227,7 @@ class Node:
             epoch=lambda: self.agent.assignment.epoch if len(self.agent.nodes()) > 1 else 0,
             suspects=self.gossip.own_copies,
             suspected=self.gossip.copied,
-            dial=self.calls.open_twin,
+            dial=self.calls.open_clone_check,
             withdraw=withdraw,
             has_peers=self._has_peers,
         )
@@ -316,8 +321,8 @@ class Node:
             nursery.start_soon(self.calls.run)
             nursery.start_soon(self._boundary.keep_up, self.twins.run)
             if must_listen:
-                doors = await open_doors(*self._listen, ipv6=":" in self.address)
-                await nursery.start(self._serve, doors)
+                node_port = await open_node_port(*self._listen, ipv6=":" in self.address)
+                await nursery.start(self._serve, node_port)
             else:
                 nursery.start_soon(self._serve_when_possible)
             has_room = await self._see_to_log()
@@ -341,12 +346,15 @@ class Node:
         return await see_to_log(folder, self._vault, self._credentials, self.managers())
 
     async def _serve(
-        self, doors: NodeListeners, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self,
+        node_port: NodeListeners,
+        *,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        with doors.datagrams:
+        with node_port.datagrams:
             async with trio.open_nursery() as nursery:
-                await nursery.start(self.transport.serve, doors.listeners, self._handlers())
-                nursery.start_soon(self.gossip.run, doors.datagrams)
+                await nursery.start(self.transport.serve, node_port.listeners, self._handlers())
+                nursery.start_soon(self.gossip.run, node_port.datagrams)
                 task_status.started()
                 detour = self._network.detour
                 await follow_detour(*self._listen, lambda: detour.own_address, self._serve_detour)
@@ -354,10 +362,10 @@ class Node:
     async def _serve_when_possible(self) -> None:
         await self._serve(await open_when_possible(*self._listen, ipv6=":" in self.address))
 
-    async def _serve_detour(self, doors: NodeListeners) -> None:
+    async def _serve_detour(self, node_port: NodeListeners) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.transport.serve, doors.listeners, self._handlers())
-            nursery.start_soon(self.gossip.run_on_detour, doors.datagrams)
+            nursery.start_soon(self.transport.serve, node_port.listeners, self._handlers())
+            nursery.start_soon(self.gossip.run_on_detour, node_port.datagrams)
 
     async def _follow_address(self) -> None:
         """Notice another address from the DHCP server, and tell the other nodes."""

@@ -59,7 +59,7 @@ class Calls(PeerPool):
     async def open_sync(self, to: NodeView) -> FrameStream:
         return await self._open_framed((to.address, to.port), Protocol.SYNC, to.id)
 
-    async def open_twin(self, where: tuple[str, int]) -> FrameStream:
+    async def open_clone_check(self, where: tuple[str, int]) -> FrameStream:
         return await self._open_framed(where, Protocol.SYNC, self._node.id)
 
     async def open_leaders_ca(self) -> FrameStream:

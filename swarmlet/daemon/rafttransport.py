@@ -114,7 +114,7 @@ TIMEOUTS_MAX = 5
 #: Seconds between two looks at that.
 TIMEOUTS_LOOK = 1.0
 #: Seconds of a snapshot's whole transfer.
-SNAPSHOT_PATIENCE = 600.0
+SNAPSHOT_TIMEOUT = 600.0
 
 
 class _Peer:
@@ -221,11 +221,11 @@ class RaftLink:
         peer.bell.ring()
 
     async def send_snapshot(self, to: ServerId, header: SnapshotHeader, chunks: ChunksFrom) -> None:
-        with trio.move_on_after(SNAPSHOT_PATIENCE):
+        with trio.move_on_after(SNAPSHOT_TIMEOUT):
             async with await self._connect(to, snapshot=True) as stream:
                 await send_snapshot(stream, header, chunks)
             return
-        raise OSError(f"the snapshot did not arrive within {SNAPSHOT_PATIENCE:g} s")
+        raise OSError(f"the snapshot did not arrive within {SNAPSHOT_TIMEOUT:g} s")
 
     # The speaking side.
 

@@ -39,7 +39,7 @@ logger = logging.getLogger(__name__)
 #: Seconds between two questions to the managers that Raft does not hear.
 PERIOD = 2.0
 #: Seconds for which the first leader after a start waits for answers before it takes changes.
-FIRST_PATIENCE = 2.0
+FIRST_TIMEOUT = 2.0
 #: Seconds for one answer.
 PATIENCE = 10.0
 ANSWER_BYTES_MAX = 4096

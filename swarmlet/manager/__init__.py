@@ -18,7 +18,7 @@ The life of a task
     5. The agent's reports are observations (observations.py): memory, never the log.
     6. It ends. reaper.py puts how it ended into the log, once, and the orchestrator sees an empty
        slot. When the history is long enough, the reaper forgets the oldest.
-    updater.py does the same a few places at a time when a service gets another version, and goes
+    updater.py does the same a few slots at a time when a service gets another version, and goes
     back by itself if the new tasks fail, or take their hosts down (losthosts.py).
 
 The life of a node's death

@@ -126,7 +126,7 @@ class AssignmentDiff:
         return pack_columns(map(_kind, self.keys), map(_id, self.keys), *bodies)
 
 
-class _SharedParcel(AssignmentDiff):
+class _SharedDiff(AssignmentDiff):
     @cached_property
     def _packed(self) -> bytes:
         return super().pack()
@@ -168,11 +168,11 @@ class DiffCache:
         )
         if before.keys() != now.keys():
             changed += [(part, EMPTY) for name, part in before.items() if name not in now]
-        parcels: list[AssignmentDiff] = []
+        diffs: list[AssignmentDiff] = []
         left: list[ItemKey] = []
         for old, new in changed:
             news = self._known.get((id(old), id(new))) or self._find(old, new)
-            parcels += news.parcels
+            diffs += news.parcels
             puts.update(news.large)
             left += news.services
         if left:
@@ -180,8 +180,8 @@ class DiffCache:
                 key for key in dict.fromkeys(left) if all(key not in p for p in now.values())
             )
         if puts or removes:
-            parcels += _cut(AssignmentDiff, puts, removes)
-        return parcels
+            diffs += _cut(AssignmentDiff, puts, removes)
+        return diffs
 
     def _find(self, old: Items, new: Items) -> _PartNews:
         puts, removes = difference(old, new)
@@ -191,7 +191,7 @@ class DiffCache:
         services = [key for key in removes if key.kind is Kind.SERVICE]
         if services:
             removes = [key for key in removes if key.kind is not Kind.SERVICE]
-        news = _PartNews(old, list(_cut(_SharedParcel, puts, removes)), large, services)
+        news = _PartNews(old, list(_cut(_SharedDiff, puts, removes)), large, services)
         self._known[id(old), id(new)] = news
         return news
 
@@ -205,14 +205,14 @@ def _cut(
             yield from _fitting(make(keys[part], bodies[part]))
 
 
-def _fitting(parcel: AssignmentDiff) -> Iterator[AssignmentDiff]:
+def _fitting(diff: AssignmentDiff) -> Iterator[AssignmentDiff]:
     """Halve *parcel* until each part fits into a message, or is one item."""
-    if parcel.bytes_max <= RECORDS_BYTES_MAX or len(parcel.keys) == 1:
-        yield parcel
+    if diff.bytes_max <= RECORDS_BYTES_MAX or len(diff.keys) == 1:
+        yield diff
         return
-    half = len(parcel.keys) // 2
+    half = len(diff.keys) // 2
     for part in slice(half), slice(half, None):
-        yield from _fitting(type(parcel)(parcel.keys[part], parcel.bodies[part]))
+        yield from _fitting(type(diff)(diff.keys[part], diff.bodies[part]))
 
 
 def difference(old: Items, new: Items) -> News:

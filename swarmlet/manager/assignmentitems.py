@@ -186,14 +186,14 @@ class TaskInputs(dict[VersionId, object]):
         is_same = before is not None and all(map(is_, self._tables, before._tables, strict=False))
         for id_ in versions:
             if (old := known.get(id_)) is None:
-                self[id_] = _edition(state, id_)
-            elif is_same or (new := _edition(state, id_)) == old:
+                self[id_] = _inputs(state, id_)
+            elif is_same or (new := _inputs(state, id_)) == old:
                 self[id_] = old
             else:
                 self[id_], self.stamp = new, object()
 
 
-def _edition(state: ClusterState, id_: VersionId) -> object:
+def _inputs(state: ClusterState, id_: VersionId) -> object:
     """All that assignments.py and logretention.py read in TABLES for a task of that version."""
     service, found = state.services.get(id_[0]), list[object]()
     if service is not None:
@@ -228,13 +228,13 @@ HOSTNAME_CHARACTERS_MAX = 255
 class Told:
     """The *items* of the *members* of one network, but for those that *failed*.
 
-    *editions* are those that the items were made in, and *versions* counts the members.
+    *task_inputs* are those that the items were made in, and *versions* counts the members.
     """
 
     members: Mapping[TaskId, Member]
     items: dict[ItemKey, Body]
     versions: Counter[VersionId]
-    editions: Mapping[VersionId, object]
+    task_inputs: Mapping[VersionId, object]
     failed: tuple[TaskId, ...] = ()
 
     @property
@@ -248,9 +248,11 @@ NOBODY = Told({}, {}, Counter(), {})
 class Endpoints:
     """Those of one view."""
 
-    def __init__(self, view: View, editions: TaskInputs, packer: Packer, attempt: Attempt) -> None:
+    def __init__(
+        self, view: View, task_inputs: TaskInputs, packer: Packer, attempt: Attempt
+    ) -> None:
         self._view, self._state = view, view.state
-        self._editions = editions
+        self._task_inputs = task_inputs
         self._packer = packer
         self._attempt = attempt
         self._ingress = view.state.ingress
@@ -260,8 +262,8 @@ class Endpoints:
     def tell(self, network: NetworkId, members: Mapping[TaskId, Member], old: Told) -> Steps[Told]:
         """Return *old* itself if nothing in it has changed and nothing failed."""
         changed = dict.fromkeys([*differing(old.members, members), *old.failed])
-        edition_of = self._editions.get
-        if revised := {id_ for id_, then in old.editions.items() if edition_of(id_) is not then}:
+        inputs_of = self._task_inputs.get
+        if revised := {id_ for id_, then in old.task_inputs.items() if inputs_of(id_) is not then}:
             changed |= {id_: None for id_, one in members.items() if version_id(one[0]) in revised}
         if not changed:
             return old
@@ -283,8 +285,8 @@ class Endpoints:
             else:
                 items[key] = body
         versions = +versions
-        editions = {id_: edition_of(id_) for id_ in versions}
-        return Told(members, items, versions, editions, tuple(failed))
+        task_inputs = {id_: inputs_of(id_) for id_ in versions}
+        return Told(members, items, versions, task_inputs, tuple(failed))
 
     def _pack(self, task: Task, network: NetworkId) -> Body:
         return self._packer.pack(self._endpoint(task, network))

@@ -64,7 +64,7 @@ from swarmlet.manager.imagecopies import (
 )
 from swarmlet.manager.imagepins import login_of
 from swarmlet.manager.logretention import explains_stop, kept_for_their_logs, was_stopped
-from swarmlet.manager.nodetasks import Tasks, TasksByNode, roster_of
+from swarmlet.manager.nodetasks import Tasks, TasksByNode, by_node_of
 from swarmlet.manager.rootrotation import trust_view
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -215,7 +215,7 @@ class Assignments:
         attempt: Attempt = straight,
         before: Assignments | None = None,
         leaving: Mapping[TaskId, bool] = MappingProxyType({}),
-        roster: TasksByNode | None = None,
+        by_node: TasksByNode | None = None,
         lacks: Lacks = MappingProxyType({}),
         pushed: Pushed = MappingProxyType({}),
     ) -> None:
@@ -237,21 +237,21 @@ class Assignments:
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
         self._made: Memo = Memo(before._made if before is not None else None)
-        self.roster: TasksByNode = roster or at_once(
-            roster_of(view, before.roster if before else None)
+        self.roster: TasksByNode = by_node or at_once(
+            by_node_of(view, before.roster if before else None)
         )
-        self._editions: TaskInputs = TaskInputs(
-            view.state, self.roster.versions, before._editions if before else None
+        self._task_inputs: TaskInputs = TaskInputs(
+            view.state, self.roster.versions, before._task_inputs if before else None
         )
         cluster = view.state.cluster
         self._log_driver = cluster.spec.log_driver if cluster is not None else None
         #: What the items of tasks are made from, beside the tasks.
-        self._sources = lacks, self._readers.answers, self._log_driver, self._editions.stamp
+        self._sources = lacks, self._readers.answers, self._log_driver, self._task_inputs.stamp
         #: Of a node: another object whenever it has got or lost an image.
         self._held: Mapping[NodeId, object] = before._held_with(holders) if before else {}
         self._post = DiffCache()
         self._nodes: _Nodes = before._nodes if before is not None else _Nodes({}, {}, set(), ())
-        self._endpoints = Endpoints(view, self._editions, self._packer, attempt)
+        self._endpoints = Endpoints(view, self._task_inputs, self._packer, attempt)
         self._told: dict[NetworkId, Told] = {}
         self._told_before = before._told if before is not None else {}
         self._containers: dict[NetworkId, list[ContainerEndpoint]] = {}  # run by hand
@@ -358,7 +358,7 @@ class Assignments:
             ItemKey(Kind.IMAGE, f"copy of {digest}"): pack(
                 ImageView(
                     digest=digest,
-                    nodes=self._places_of(digest, node),
+                    nodes=self._sources_of(digest, node),
                     name=self._images[digest],
                     is_copy=True,
                 )
@@ -371,8 +371,8 @@ class Assignments:
         versions = made.find(
             ("versions",), (placed,), lambda: (set(map(version_id, placed.values())), True)
         )
-        editions = map(self._editions.__getitem__, versions)
-        source = placed, self._log_driver, *editions, *self._leaving_on.get(node, ())
+        task_inputs = map(self._task_inputs.__getitem__, versions)
+        source = placed, self._log_driver, *task_inputs, *self._leaving_on.get(node, ())
         items, networks, images, is_whole = made.find_whole(
             ("tasks",), source, partial(self._placed, placed)
         )
@@ -399,7 +399,7 @@ class Assignments:
         images: dict[str, Task] = {}
         is_whole = True
         for task in tasks:
-            edition = self._editions[version_id(task)]
+            edition = self._task_inputs[version_id(task)]
             source = task, edition, self._log_driver, self._leaving.get(task.id)
             if (mine := made.find(task.id, source, partial(attempt, task))) is None:
                 is_whole = False
@@ -433,9 +433,9 @@ class Assignments:
 
     def news(self, told: Plan, plan: Plan) -> News:
         """The same, unpacked."""
-        parcels = self.parcels(told, plan)
-        puts = {k: body for one in parcels for k, body in zip(one.keys, one.bodies, strict=False)}
-        return puts, [key for one in parcels if not one.bodies for key in one.keys]
+        diffs = self.parcels(told, plan)
+        puts = {k: body for one in diffs for k, body in zip(one.keys, one.bodies, strict=False)}
+        return puts, [key for one in diffs if not one.bodies for key in one.keys]
 
     def _part(self, name: str, make: Callable[[], Items]) -> Items:
         """The part *name*: the very object of before if nothing in it has changed."""
@@ -586,18 +586,18 @@ class Assignments:
 
     def _image_items(self, digest: str, node: NodeId) -> Items:
         """Where *node* can fetch an image from that it lacks."""
-        if places := self._places_of(digest, node):
-            view = ImageView(digest=digest, nodes=places)
+        if sources := self._sources_of(digest, node):
+            view = ImageView(digest=digest, nodes=sources)
         elif (reader := self._readers.of(digest, node)) != node:
             view = ImageView(digest=digest, reader=reader)
         else:
             return {}
         return {ItemKey(Kind.IMAGE, digest): pack(view)}
 
-    def _places_of(self, digest: str, node: NodeId) -> tuple[NodeId, ...]:
+    def _sources_of(self, digest: str, node: NodeId) -> tuple[NodeId, ...]:
         """Where *node* can fetch an image from.
 
-        A few places, from its own on in a ring of all nodes: so the load is shared, and not every
+        A few nodes, from its own on in a ring of all nodes: so the load is shared, and not every
         node is told of, and writes to its disk, each other one that has fetched the image.
         """
         key = digest, kind_of(self._state, node)

@@ -24,7 +24,7 @@ from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.filters import why_away
 from swarmlet.manager.hostconflicts import name_of
 from swarmlet.manager.stickynodes import last_with_data, recency_of
-from swarmlet.manager.taskindex import TaskIndex, census_of
+from swarmlet.manager.taskindex import TaskIndex, index_of
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Binding,
@@ -374,12 +374,12 @@ def record(view: View, attempt: Attempt, task_index: TaskIndex | None = None) ->
     keys = copies.keys() | {(row.service, row.slot) for row in state.bindings.values()}
     if not keys:
         return decisions
-    task_index = yield from census_of(view, task_index)
+    task_index = yield from index_of(view, task_index)
     services = {service.spec.name: service for service in state.services.values()}
     for (name, slot), pause in paced(sorted(keys)):
         yield from pause
         stored, service = state.bindings.get(binding_id(name, slot)), services.get(name)
-        tasks = task_index.crew_of(service.id).places.get(slot, {}).values() if service else ()
+        tasks = task_index.tasks_of(service.id).slots.get(slot, {}).values() if service else ()
         reported = copies.get((name, slot), [])
         row = stored and _after_reports(view, stored, dict(reported), tasks)
         if service is not None and service.spec.offline is OfflinePolicy.MOVE:

@@ -99,7 +99,7 @@ logger = logging.getLogger(__name__)
 
 TOKEN_LIFE_MAX = 365 * 86400.0
 #: Seconds that the removal of a network waits for tasks that are stopping.
-STOPPING_PATIENCE = 30.0
+STOPPING_TIMEOUT = 30.0
 #: Raises ValueError if gossip has no such preset or knobs, or they do not go together.
 CheckGossip = Callable[[str, Mapping[str, str]], object]
 
@@ -326,7 +326,7 @@ class Control:
         def write(state: ClusterState, draft: Draft) -> str:
             return networks.remove(state, draft, network)
 
-        await self._wait_while(partial(networks.is_being_left, network=network), STOPPING_PATIENCE)
+        await self._wait_while(partial(networks.is_being_left, network=network), STOPPING_TIMEOUT)
         name = await self._remove(write)
         logger.info("network removed id=%s name=%s", network, name)
 

@@ -144,7 +144,7 @@ class Run:
 
 @dataclass(frozen=True, slots=True)
 class Connect:
-    """Give the node its place on the ingress network."""
+    """Give the node its address on the ingress network."""
 
     node: Node
 

@@ -62,7 +62,7 @@ from swarmlet.manager.liveness import (
     Suspected,
     Tick,
 )
-from swarmlet.manager.nodetasks import roster_of
+from swarmlet.manager.nodetasks import by_node_of
 from swarmlet.manager.sessions import TOLD_A_STEP, Session
 from swarmlet.model import (
     ClusterSpec,
@@ -87,9 +87,9 @@ PUSH_INTERVAL = 0.05
 #: The pause in times of what it took to work them out: with few tasks there is next to none.
 PUSH_PAUSE = 4.0
 #: Seconds for a Hello to begin. The rest has the time of any frame: the line may be slow.
-HELLO_PATIENCE = 10.0
+HELLO_TIMEOUT = 10.0
 #: Seconds for which a node counts as connected after its session was ended for a new heartbeat.
-REOPEN_PATIENCE = 5.0
+REOPEN_TIMEOUT = 5.0
 #: Sessions whose last word was longer ago than this many heartbeats are closed by the leader.
 HEARTBEATS_MISSED_MAX = 3
 
@@ -178,12 +178,12 @@ class Dispatcher:
 
     async def serve(self, stream: FrameStream) -> None:
         """Serve one agent until its stream ends."""
-        stream.idle_timeout = HELLO_PATIENCE
+        stream.idle_timeout = HELLO_TIMEOUT
         began = trio.current_time()
         hello = await stream.receive()
         if not isinstance(hello, Hello):
             return
-        if trio.current_time() - began > HELLO_PATIENCE:
+        if trio.current_time() - began > HELLO_TIMEOUT:
             hello = dataclasses.replace(hello, clock=0.0)  # too old to say what time it is
         assert stream.peer.node is not None
         node = NodeId(stream.peer.node)
@@ -210,7 +210,7 @@ class Dispatcher:
             await self._serve(session, hello)
             if session.is_outdated:
                 await stream.aclose()
-                await trio.sleep(REOPEN_PATIENCE)
+                await trio.sleep(REOPEN_TIMEOUT)
         except* (NotLeader, OutcomeUnknown) as group:
             logger.info("session ended node=%s reason=%s", node, group.exceptions[0])
         finally:
@@ -400,7 +400,7 @@ class Dispatcher:
 
     async def _push_forever(self) -> None:
         leadership = self._leadership
-        lulls = Debounce(leadership.news)
+        debounce = Debounce(leadership.news)
         while True:
             began = trio.current_time()
             index, seen = leadership.news()
@@ -409,12 +409,12 @@ class Dispatcher:
             try:
                 before, holders = self._assignments, leadership.observations.holders
                 lacks, pushed = leadership.observations.lacks, leadership.observations.pushed
-                roster = await in_turns(roster_of(view, before.roster if before else None))
+                by_node = await in_turns(by_node_of(view, before.roster if before else None))
                 reported = {node: session.position for node, session in self._sessions.items()}
                 positions = draining.positions(view, reported)
-                draining.step(view, roster.stopping.values(), positions, trio.current_time())
+                draining.step(view, by_node.stopping.values(), positions, trio.current_time())
                 assignments = Assignments(
-                    view, holders, attempts, before, draining.leaving, roster, lacks, pushed
+                    view, holders, attempts, before, draining.leaving, by_node, lacks, pushed
                 )
                 await in_turns(assignments.prepare())
                 self._assignments = assignments
@@ -439,7 +439,7 @@ class Dispatcher:
             ended = trio.current_time()
             with trio.move_on_at(draining.deadline):
                 await wait_any(news)
-            await lulls.wait(began, ended)
+            await debounce.wait(began, ended)
             await trio.sleep(min(PUSH_INTERVAL, PUSH_PAUSE * (ended - began)))
 
     def _follow_settings(self) -> None:

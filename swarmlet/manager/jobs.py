@@ -15,7 +15,7 @@ from swarmlet.manager.decisions import (
 )
 from swarmlet.manager.slots import fill, find_loss, retire
 from swarmlet.manager.taskindex import ServiceTasks
-from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
+from swarmlet.manager.view import SlotKey, View, is_wanted, slot_key
 from swarmlet.model import (
     Desired,
     NodeId,
@@ -90,15 +90,15 @@ def run_job(
     view: View,
     service: Service,
     service_tasks: ServiceTasks,
-    places: Sequence[PlaceKey],
+    slots: Sequence[SlotKey],
     most: int,
-    rests: Set[PlaceKey],
+    rests: Set[SlotKey],
 ) -> Steps[Decisions]:
-    """See that a task ends well in each of *places*, in *most* of them at a time."""
+    """See that a task ends well in each of *slots*, in *most* of them at a time."""
     decisions = Decisions()
     schedule, version = service.spec.schedule, service.spec_version
-    done = service_tasks.done.get(version, set()).intersection(places)
-    going_on = (service_tasks.sole.get(version, {}).keys() & rests).intersection(places) - done
+    done = service_tasks.done.get(version, set()).intersection(slots)
+    going_on = (service_tasks.sole.get(version, {}).keys() & rests).intersection(slots) - done
     quiet = going_on | (done & service_tasks.vacant)
     tasks = service_tasks.tasks_outside(quiet)
     is_changed = service.run_version != version
@@ -107,24 +107,24 @@ def run_job(
         if is_changed:
             return decisions  # this version waits for its time
         tasks = [t for t in tasks if t.spec_version == version or t.outcome]
-    by_place: dict[PlaceKey, list[Task]] = {p: [] for p in filterfalse(quiet.__contains__, places)}
-    earlier: set[PlaceKey] = set()  # places where a task of an earlier run goes on
-    busy: set[PlaceKey] = set()
+    by_slot: dict[SlotKey, list[Task]] = {p: [] for p in filterfalse(quiet.__contains__, slots)}
+    earlier: set[SlotKey] = set()  # places where a task of an earlier run goes on
+    busy: set[SlotKey] = set()
     for task, pause in paced(tasks):
         yield from pause
         if task.desired >= Desired.REMOVE:
             continue
-        if (place := place_key(task)) not in by_place:
+        if (place := slot_key(task)) not in by_slot:
             decisions.extend(retire([task], Desired.REMOVE))
         elif task.spec_version == version:
-            by_place[place].append(task)
+            by_slot[place].append(task)
             if is_wanted(task):
                 busy.add(place)
         elif task.outcome is None:
             decisions.extend(retire([task], Desired.SHUTDOWN))
             earlier.add(place)
     free = most - len(busy) - len(going_on)
-    for (place, mine), pause in paced(by_place.items()):
+    for (place, mine), pause in paced(by_slot.items()):
         yield from pause
         if place not in busy and (free <= 0 or place in done):
             continue
@@ -148,10 +148,10 @@ def _earlier_runs(view: View, service: Service, tasks: ServiceTasks, most: int) 
     """
     decisions, mode, schedule = Decisions(), service.spec.mode, service.spec.schedule
     may_overlap = schedule is not None and schedule.overlap is Overlap.ALLOW
-    runs: dict[int, dict[PlaceKey, list[Task]]] = {}
+    runs: dict[int, dict[SlotKey, list[Task]]] = {}
     for task, pause in paced(tasks):
         yield from pause
-        runs.setdefault(task.spec_version, {}).setdefault(place_key(task), []).append(task)
+        runs.setdefault(task.spec_version, {}).setdefault(slot_key(task), []).append(task)
     reached = 0  # also by later runs, whose tasks push those of earlier ones out of the history
     for version, places in sorted(runs.items(), reverse=True):
         reached = max(reached, *(mine[0].slot for mine in places.values()))

@@ -113,7 +113,7 @@ class Leadership:
         self._survey = survey
         self._heard_by = math.inf
         self.writing = trio.Lock()  #: held from the look at the state to the commit
-        self._census = TaskIndex()  # used under that lock
+        self._task_index = TaskIndex()  # used under that lock
         self.wall = wall
         self.time = ClusterTime(wall, time.monotonic, own=own, floor=newest_stamp(store.state))
         self.now = self.time.now
@@ -130,7 +130,9 @@ class Leadership:
 
     def allocator(self, state: ClusterState) -> Allocator:
         """For a change that is computed under the lock."""
-        return Allocator(state, self.rng, self.view.hosts, self._census.holdings_in(state))
+        return Allocator(
+            state, self.rng, self.view.hosts, self._task_index.address_counts_in(state)
+        )
 
     async def hear_nodes(self, until: Callable[[], object] = lambda: False) -> None:
         """Wait while this leader is too new to know all nodes, or *until* says that it need not."""
@@ -166,7 +168,7 @@ class Leadership:
             scheduler.connect_nodes,  # last: a new node must not take a replica's address
         )
         began = trio.current_time()  # not the cluster's time, which may be put right later
-        lulls = Debounce(self.news)
+        debounce = Debounce(self.news)
         while True:
             (index, seen), looked = self.news(), trio.current_time()
             wake_at = self.now() + RESYNC
@@ -202,7 +204,7 @@ class Leadership:
             ended = trio.current_time()
             with trio.move_on_after(min(RESYNC, max(0.0, wake_at - self.now()))):
                 await self._wait_for_news(index, seen)
-            await lulls.wait(looked, ended)
+            await debounce.wait(looked, ended)
             await trio.sleep(DEBOUNCE)
 
     def news(self) -> tuple[int, int]:
@@ -232,7 +234,7 @@ class Leadership:
         async with self.writing:
             view, attempts = self.view, ErrorBoundary(self.boundary)
             try:
-                work = role(view, attempts, self._census)
+                work = role(view, attempts, self._task_index)
                 decisions = work if isinstance(work, Decisions) else await in_turns(work)
             except Exception as exc:  # outside of any one object: the other roles go on
                 self.boundary.explain(role.__name__, exc)
@@ -245,7 +247,7 @@ class Leadership:
                 now=view.now,
                 rng=self.rng,
                 attempt=attempts,
-                holdings=self._census.holdings_in(view.state),
+                holdings=self._task_index.address_counts_in(view.state),
             ):
                 refused.update(without_address)
                 if change.puts or change.deletes:

@@ -9,7 +9,7 @@ from swarmlet.model import Desired, Replicated, Task, TaskState
 
 #: Tasks of a job that have ended and whose containers a node keeps.
 JOB_TASKS_KEPT = 10
-#: The same for each place of another service: those that have failed or completed, and those that
+#: The same for each slot of another service: those that have failed or completed, and those that
 #: were stopped. After a rollback these two are the version that was bad and the one before it.
 FAILED_KEPT, STOPPED_KEPT = 1, 2
 

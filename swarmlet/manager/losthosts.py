@@ -49,7 +49,7 @@ PAUSED = {UpdatePhase.PAUSED, UpdatePhase.ROLLBACK_PAUSED}
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Why a place of an update has failed, and whether that is because hosts went down."""
+    """Why a slot of an update has failed, and whether that is because hosts went down."""
 
     reason: str
     blames_hosts: bool = False
@@ -162,7 +162,7 @@ def spare_hosts(view: View, service: Service, tasks: ServiceTasks, decisions: De
     ]
     decisions.extend(unplaced.values())
     if gives_up or not new:
-        return  # the service changes: the next look fills its places
+        return  # the service changes: the next look fills its slots
     older = (t for t in tasks if t.spec_version != service.spec_version and view.is_ready(t))
     if (proven := min(older, key=lambda task: task.created_at, default=None)) is not None:
         decisions.extend(replace(one, spec_version=proven.spec_version) for one in new)

@@ -51,13 +51,13 @@ class _Groups[K, V]:
         return self.all[key]
 
 
-def roster_of(view: View, before: TasksByNode | None = None) -> Steps[TasksByNode]:
+def by_node_of(view: View, before: TasksByNode | None = None) -> Steps[TasksByNode]:
     """Make the roster of *view*; *before* stays as it is."""
-    roster = TasksByNode(before if before and before._view.led_from == view.led_from else None)
-    yield from roster._follow(view)
+    by_node = TasksByNode(before if before and before._view.led_from == view.led_from else None)
+    yield from by_node._follow(view)
     if before is None:
         yield  # what its reader does next is long too, the first time
-    return roster
+    return by_node
 
 
 class TasksByNode:

@@ -1,7 +1,7 @@
 """The orchestrator compares the tasks that services want with the tasks that exist.
 
-Pure and complete: it looks at the whole view, as the census has sorted it, and not at what changed.
-So a lost event, a new leader and a restart are all the same case.
+Pure. It looks at the whole view, by way of the task index, and not at what has changed. So a lost
+event, a new leader and a restart are all the same case.
 
 A replicated service owns slots; a slot holds at most one task that is meant to run, except while
 an update starts the new one first or while a lost node's task has a replacement coming up. A
@@ -41,10 +41,10 @@ from swarmlet.manager.jobs import begin_due_run, run_job
 from swarmlet.manager.losthosts import spare_hosts
 from swarmlet.manager.scheduler import Room
 from swarmlet.manager.slots import fill, find_loss, retire
-from swarmlet.manager.taskindex import ServiceTasks, TaskIndex, census_of
+from swarmlet.manager.taskindex import ServiceTasks, TaskIndex, index_of
 from swarmlet.manager.updateorder import config_of
 from swarmlet.manager.updater import SETTLED, advance_in_steps
-from swarmlet.manager.view import PlaceKey, View, is_wanted
+from swarmlet.manager.view import SlotKey, View, is_wanted
 from swarmlet.model import (
     ORDINAL,
     Availability,
@@ -61,9 +61,9 @@ from swarmlet.model import (
 )
 from swarmlet.model.specs import RECREATE
 
-# The places that plainly need nothing, found at little cost.
+# The slots that plainly need nothing, found at little cost.
 #
-# That is so of almost all places at almost every look, and the orchestrator passes them over. It
+# That is so of almost all slots at almost every look, and the orchestrator passes them over. It
 # would decide the same without this file.
 
 
@@ -79,9 +79,9 @@ class SettledSlots:
         #: The nodes that were found to keep their tasks.
         self._keeping: defaultdict[_Terms, set[NodeId]] = defaultdict(set)
 
-    def places(self, service: Service, service_tasks: ServiceTasks) -> set[PlaceKey]:
+    def slots(self, service: Service, service_tasks: ServiceTasks) -> set[SlotKey]:
         """The slots, or else the nodes, that have one wanted task, which stays where it is."""
-        rests = set[PlaceKey]().union(*service_tasks.sole.values())
+        rests = set[SlotKey]().union(*service_tasks.sole.values())
         for version, nodes in service_tasks.sole_on.items():
             terms = self._terms(service, next(iter(service_tasks.sole[version].values())))
             rests.difference_update(*(nodes[id_] for id_ in self._losing(nodes, terms)))
@@ -98,7 +98,7 @@ class SettledSlots:
             return False
         if (
             not mode.replicas
-            == len(service_tasks.places)
+            == len(service_tasks.slots)
             == len(service_tasks.sole.get(version, ()))
         ):
             return False
@@ -154,22 +154,22 @@ def reconcile_in_steps(
 ) -> Steps[Decisions]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions, services = Decisions(), view.state.services
-    task_index = yield from census_of(view, task_index)
-    looked_at, room, resting = 0, Room(view, task_index), SettledSlots(view.state)
+    task_index = yield from index_of(view, task_index)
+    looked_at, room, settled = 0, Room(view, task_index), SettledSlots(view.state)
     index = NodeIndex(view.state.nodes.values())
     for service in services.values():
-        service_tasks = task_index.crew_of(service.id)
+        service_tasks = task_index.tasks_of(service.id)
         before = len(decisions)
-        if not attempt(service, partial(resting.is_settled, service, service_tasks)):
-            steps = _service(view, service, service_tasks, room, index, resting)
+        if not attempt(service, partial(settled.is_settled, service, service_tasks)):
+            steps = _service(view, service, service_tasks, room, index, settled)
             decisions.add((yield from attempt_steps(attempt, service, steps)))
             looked_at += TASKS_FOR_A_SERVICE
-        looked_at += 1 + len(service_tasks.places) + len(decisions) - before
+        looked_at += 1 + len(service_tasks.slots) + len(decisions) - before
         if looked_at >= TASKS_A_STEP:
             looked_at = 0
             yield
-    for id_ in sorted(task_index.crews.keys() - services.keys()):  # the service was removed
-        decisions.extend(retire(task_index.crews[id_], Desired.REMOVE))
+    for id_ in sorted(task_index.by_service.keys() - services.keys()):  # the service was removed
+        decisions.extend(retire(task_index.by_service[id_], Desired.REMOVE))
     return decisions
 
 
@@ -179,11 +179,11 @@ def _service(
     service_tasks: ServiceTasks,
     room: Room,
     index: NodeIndex,
-    resting: SettledSlots,
+    settled: SettledSlots,
 ) -> Steps[Decisions]:
     decisions = Decisions()
     constraints = service.spec.task.placement.constraints
-    rests = resting.places(service, service_tasks)
+    rests = settled.slots(service, service_tasks)
     match service.spec.mode:
         case Replicated(replicas):
             decisions.add((yield from _replicated(view, service, service_tasks, replicas, rests)))
@@ -193,12 +193,12 @@ def _service(
             slots, most = range(1, completions + 1), concurrent or completions
             decisions.add((yield from run_job(view, service, service_tasks, slots, most, rests)))
         case GlobalJob():
-            used = view.state.nodes.keys() & service_tasks.places.keys()
+            used = view.state.nodes.keys() & service_tasks.slots.keys()
             nodes, most = sorted(used.union(index.sift(constraints)[0])), len(view.state.nodes)
             decisions.add((yield from run_job(view, service, service_tasks, nodes, most, rests)))
     if service.spec.schedule is not None:
         decisions.add(begin_due_run(view, service, service.spec.schedule, service_tasks, decisions))
-    if len(service_tasks.places) >= TASKS_A_STEP:
+    if len(service_tasks.slots) >= TASKS_A_STEP:
         yield
     if (until := _recreated_at(view, service, service_tasks)) > view.now:
         decisions[:] = (
@@ -215,7 +215,7 @@ def _service(
         decisions.add((yield from _promote(view, service, held)))
     coming = {(one.slot, one.only_node) for one in decisions if isinstance(one, NewTask)}
     steps = yield from advance_in_steps(view, service, service_tasks, room, coming=len(coming))
-    # A place may lose its task just when it is its turn: it gets one successor, not two.
+    # A slot may lose its task just when it is its turn: it gets one successor, not two.
     steps[:] = (
         s for s in steps if not (isinstance(s, NewTask) and (s.slot, s.only_node) in coming)
     )
@@ -225,10 +225,10 @@ def _service(
 
 
 def _replicated(
-    view: View, service: Service, service_tasks: ServiceTasks, replicas: int, rests: Set[PlaceKey]
+    view: View, service: Service, service_tasks: ServiceTasks, replicas: int, rests: Set[SlotKey]
 ) -> Steps[Decisions]:
     decisions, removed = Decisions(), Desired.REMOVE
-    used = cast(set[int], service_tasks.places.keys() - service_tasks.given_up)
+    used = cast(set[int], service_tasks.slots.keys() - service_tasks.given_up)
     if ORDINAL in service.spec.task.container.hostname:  # others count on db-0 to db-N
         beyond = {slot for slot in used if slot > replicas}
         decisions.extend(retire(service_tasks.tasks_in(beyond), removed))
@@ -237,7 +237,7 @@ def _replicated(
     for slot, pause in paced(used if len(used) > replicas else used - rests):
         yield from pause
         slots[slot] = [
-            task for task in service_tasks.places[slot].values() if task.desired < removed
+            task for task in service_tasks.slots[slot].values() if task.desired < removed
         ]
     for slot, pause in paced((yield from _surplus(view, slots, replicas))):
         yield from pause
@@ -291,7 +291,7 @@ def _global(
     service: Service,
     service_tasks: ServiceTasks,
     met: Set[NodeId],
-    rests: Set[PlaceKey],
+    rests: Set[SlotKey],
 ) -> Decisions:
     """*met*: the nodes that meet its constraints."""
     decisions = Decisions()
@@ -333,7 +333,7 @@ def _promote(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions
     decisions = Decisions()
     running = Desired.RUNNING
     others = [t for t in tasks if t.outcome is None and t.desired is not running]
-    awaited: dict[tuple[int, NodeId], float] = {}  # until when, for the old tasks of a place
+    awaited: dict[tuple[int, NodeId], float] = {}  # until when, for the old tasks of a slot
     for old, pause in paced(others):
         yield from pause
         if old.desired > Desired.RUNNING and view.is_up(old.node):

@@ -25,7 +25,7 @@ from swarmlet.manager.decisions import (
 from swarmlet.manager.logretention import explains_stop
 from swarmlet.manager.secrets import named_again, unneeded
 from swarmlet.manager.stickynodes import has_home, last_with_data
-from swarmlet.manager.taskindex import ServiceTasks, TaskIndex, Tasks, census_of
+from swarmlet.manager.taskindex import ServiceTasks, TaskIndex, Tasks, index_of
 from swarmlet.manager.view import View, history_key
 from swarmlet.model import (
     Desired,
@@ -42,7 +42,7 @@ ORPHANED_AFTER = 86400.0
 #: How long a join token is kept after its end.
 TOKEN_KEPT = 7 * 86400.0
 #: How long an admitted node may take to open a session. It knows no gossip key until then.
-NEWCOMER_PATIENCE = 86400.0
+NEWCOMER_TIMEOUT = 86400.0
 
 
 def reap(view: View, attempt: Attempt = straight) -> Decisions:
@@ -55,13 +55,13 @@ def reap_in_steps(
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     state, nodes = view.state, view.state.nodes
-    task_index = yield from census_of(view, task_index)
+    task_index = yield from index_of(view, task_index)
     doubtful = yield from _doubtful(view, task_index, decisions)
     for task, pause in paced(doubtful.values()):
         yield from pause
         decisions.add(attempt(task, partial(_live, view, task)))
     decisions.extend(map(Forget, _forgettable(state, task_index.removed)))
-    for id_, service_tasks in task_index.crews.items():
+    for id_, service_tasks in task_index.by_service.items():
         if service_tasks.history:
             decisions.extend((yield from _beyond_history(state, id_, service_tasks)))
     decisions.add(_revisions(view, task_index))
@@ -75,7 +75,7 @@ def reap_in_steps(
             decisions.append(Forget(row))  # the node was removed, with its containers
     for node in state.nodes.values():
         never_came = node.state is NodeState.DOWN and node.state_since == node.created_at
-        if never_came and view.now - node.created_at > NEWCOMER_PATIENCE:
+        if never_came and view.now - node.created_at > NEWCOMER_TIMEOUT:
             decisions.append(Forget(node))  # its join was broken off
     return decisions
 
@@ -83,7 +83,7 @@ def reap_in_steps(
 def _doubtful(view: View, task_index: TaskIndex, decisions: Decisions) -> Steps[Tasks]:
     """The tasks without an outcome that may have ended. Has *decisions* wake for some others."""
     found: Tasks = {}
-    uneasy = (service_tasks.uneasy.values() for service_tasks in task_index.crews.values())
+    uneasy = (service_tasks.uneasy.values() for service_tasks in task_index.by_service.values())
     for task, pause in paced(chain.from_iterable(uneasy)):
         yield from pause
         if (seen := view.observations.get(task.id)) is not None and seen.state.is_terminal:
@@ -116,7 +116,7 @@ def _forgettable(state: ClusterState, removed: Tasks) -> list[Task]:
 def _beyond_history(
     state: ClusterState, id_: ServiceId, service_tasks: ServiceTasks
 ) -> Steps[list[Forget]]:
-    """Forget those of a service's ended tasks that their places have too many."""
+    """Forget those of a service's ended tasks that their slots have too many."""
     # The last one stays in any case: restarts are counted from it, and a job knows by it that it
     # was done.
     kept = max(history_limit(state, id_), 1)
@@ -125,13 +125,11 @@ def _beyond_history(
     service = state.services.get(id_)
     run = service.spec_version if service is not None and service.spec.is_job else 0
     found: list[Forget] = []
-    for place, pause in paced(
-        place for place, count in service_tasks.history.items() if count > kept
-    ):
+    for slot, pause in paced(slot for slot, count in service_tasks.history.items() if count > kept):
         yield from pause
         ended = [
             t
-            for t in service_tasks.places[place].values()
+            for t in service_tasks.slots[slot].values()
             if t.outcome and t.desired < Desired.REMOVE
         ]
         ended.sort(
@@ -145,7 +143,7 @@ def _beyond_history(
 
 
 def history_limit(state: ClusterState, id_: str) -> int:
-    """How many ended tasks each place of a service may have."""
+    """How many ended tasks each slot of a service may have."""
     service = state.services.get(ServiceId(id_))
     schedule = service.spec.schedule if service is not None else None
     most = state.cluster.spec.task_history if state.cluster else 0
@@ -204,5 +202,5 @@ def _revisions(view: View, task_index: TaskIndex) -> Decisions:
     return Decisions(
         Forget(revision)
         for revision in view.state.revisions.values()
-        if not task_index.crew_of(revision.service).has_version(revision.spec_version)
+        if not task_index.tasks_of(revision.service).has_version(revision.spec_version)
     )

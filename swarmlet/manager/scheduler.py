@@ -54,8 +54,8 @@ from swarmlet.manager.stickynodes import (
     predecessor_at_home,
     told_replicas,
 )
-from swarmlet.manager.taskindex import ServiceTasks, TaskIndex, census_of
-from swarmlet.manager.view import View, is_wanted, place_key
+from swarmlet.manager.taskindex import ServiceTasks, TaskIndex, index_of
+from swarmlet.manager.view import View, is_wanted, slot_key
 from swarmlet.model import (
     Binding,
     Desired,
@@ -82,7 +82,7 @@ TRIES_BEFORE_MOVING = 3
 #: Seconds for which a task is recent after it was made.
 STREAK_WINDOW = 3600.0
 #: Seconds for which a task waits until a new leader has heard which node has its volumes.
-HOSTS_PATIENCE = 10.0
+HOSTS_TIMEOUT = 10.0
 _FAILED = TaskState.FAILED, TaskState.REJECTED
 
 #: Decisions, and why the other tasks have no place.
@@ -141,19 +141,19 @@ def schedule_in_steps(
     decisions = Decisions()
     misfits = misfits or Misfits()
     explanations = misfits.recall(view)
-    task_index = yield from census_of(view, task_index)
+    task_index = yield from index_of(view, task_index)
     # Also if no task waits: the next one is not to pay for all that has changed until then.
     loads = yield from task_index.loads(view, attempt)
     waiting = [task for task in task_index.waiting.values() if task.id not in explanations]
     if not waiting:
         return decisions, explanations
-    places = _Places(view, loads, waiting, misfits.versions)
+    placer = _Placer(view, loads, waiting, misfits.versions)
     services, asked = view.state.services, {task.service for task in waiting}
-    yield from places.recall({id_: task_index.crews[id_] for id_ in asked})
+    yield from placer.recall({id_: task_index.by_service[id_] for id_ in asked})
     pinned = {id_ for id_ in asked if is_pinned(services.get(id_))}
     homed = {id_: its for id_, its in by_service(waiting).items() if has_home(services.get(id_))}
-    homes = yield from _homes(view, attempt, task_index, places, homed)
-    bound = yield from _bound(view, attempt, task_index, places.bindings, waiting)
+    homes = yield from _homes(view, attempt, task_index, placer, homed)
+    bound = yield from _bound(view, attempt, task_index, placer.bindings, waiting)
     yield
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
     # But first those that have a node of their own, before others take their room there;
@@ -174,13 +174,13 @@ def schedule_in_steps(
     for number, task in enumerate(waiting, 1):
         if number % PLACED_A_STEP == 0:
             yield
-        home, heard_by = homes.get(task.id), task.created_at + HOSTS_PATIENCE
+        home, heard_by = homes.get(task.id), task.created_at + HOSTS_TIMEOUT
         is_known = task.id in bound or (home is not None and not home.was_given_up)
         if task.service in unheard and not is_known and view.now < heard_by:
             decisions.wake(heard_by)
             continue
-        siblings = task_index.crews[task.service].places[place_key(task)].values()
-        match attempt(task, partial(_place, view, places, misfits, task, siblings, home)):
+        siblings = task_index.by_service[task.service].slots[slot_key(task)].values()
+        match attempt(task, partial(_place, view, placer, misfits, task, siblings, home)):
             case Place() as place:
                 decisions.append(place)
             case str(explanation):
@@ -196,7 +196,7 @@ def _bound(
     for task, pause in paced(waiting):
         yield from pause
         if (service := view.state.services.get(task.service)) is not None and has_home(service):
-            siblings = task_index.crews[task.service].places[place_key(task)].values()
+            siblings = task_index.by_service[task.service].slots[slot_key(task)].values()
             if attempt(task, partial(bindings.find, service, task.slot, siblings)):
                 found.add(task.id)
     return found
@@ -206,7 +206,7 @@ def _homes(
     view: View,
     attempt: Attempt,
     task_index: TaskIndex,
-    places: _Places,
+    places: _Placer,
     homed: dict[ServiceId, list[Task]],
 ) -> Steps[dict[TaskId, Home]]:
     """The nodes that some of the waiting tasks in *homed* are to go back to."""
@@ -217,8 +217,8 @@ def _homes(
     told = cache(partial(told_replicas, view, {services[id_].spec.name for id_ in homed}))
     for id_, waiting in homed.items():
         yield
-        service, tasks = services[id_], task_index.crews[id_]
-        slots = {task.slot: tasks.places[place_key(task)] for task in waiting}
+        service, tasks = services[id_], task_index.by_service[id_]
+        slots = {task.slot: tasks.slots[slot_key(task)] for task in waiting}
         lasts: dict[int, Task] = {}
         for (slot, its), pause in paced(slots.items()):
             yield from pause
@@ -239,7 +239,7 @@ def _homes(
 
 def _place(
     view: View,
-    places: _Places,
+    placer: _Placer,
     misfits: Misfits,
     task: Task,
     siblings: Collection[Task],
@@ -250,15 +250,15 @@ def _place(
     if service is None:
         return None  # the orchestrator retires it
     # Asked again here: a task that was placed a moment ago may have a volume that this one shares.
-    if binding := places.bindings.find(service, task.slot, siblings):
-        return places.at_binding(task, binding)
-    stale = {} if task.only_node else places.bindings.stale_copies(service, task.slot)
+    if binding := placer.bindings.find(service, task.slot, siblings):
+        return placer.at_binding(task, binding)
+    stale = {} if task.only_node else placer.bindings.stale_copies(service, task.slot)
     may_return = home is not None and not is_bound(service) and home.node not in stale
-    if home and may_return and (at_home := places.go_home(task, home)) is not None:
+    if home and may_return and (at_home := placer.go_home(task, home)) is not None:
         return at_home
-    if places.awaits_images(task):
+    if placer.awaits_images(task):
         return None
-    candidates = places.candidates_for(task, without=stale.keys())
+    candidates = placer.candidates_for(task, without=stale.keys())
     if candidates is None:
         return None
     chosen = candidates.take()
@@ -267,7 +267,7 @@ def _place(
         lasting = "" if candidates.has_able_nodes or stale else explanation
         misfits.add(task, service, lasting)
         return explanation + stale_text(view, stale)
-    return places.settle(task, chosen, candidates.version)
+    return placer.settle(task, chosen, candidates.version)
 
 
 def _waiting_for(load: Load, reason: str) -> str:
@@ -285,7 +285,7 @@ def nodes_without_ingress(state: ClusterState) -> list[Node]:
     return [node for _, node in sorted(state.nodes.items()) if node.ingress is None]
 
 
-class _Places:
+class _Placer:
     """The nodes with what is on them, while tasks are placed one after the other."""
 
     def __init__(
@@ -308,16 +308,16 @@ class _Places:
         self._has_natives: dict[tuple[frozenset[str], Placement], bool] = {}
         #: Since a task was last placed: by the pool and the size.
         self._tried: dict[tuple[Pool, Hashable], Candidates] = {}
-        self._crews: Mapping[ServiceId, ServiceTasks] = {}
+        self._by_service: Mapping[ServiceId, ServiceTasks] = {}
         #: The nodes that have got tasks of a service in this look.
         self._given: defaultdict[ServiceId, set[NodeId]] = defaultdict(set)
 
-    def recall(self, crews: Mapping[ServiceId, ServiceTasks]) -> Steps[None]:
+    def recall(self, by_service: Mapping[ServiceId, ServiceTasks]) -> Steps[None]:
         """Note where the services that have tasks to place are, and where they have failed."""
-        self._crews = crews
+        self._by_service = by_service
         over = (
             tasks.values()
-            for service_tasks in crews.values()
+            for service_tasks in by_service.values()
             for tasks in service_tasks.over.values()
         )
         for task, pause in paced(chain.from_iterable(over)):
@@ -359,7 +359,7 @@ class _Places:
 
     def _used_by(self, service: ServiceId) -> Iterator[Load]:
         """The nodes with tasks of *service* that are to stay. Not looked up if all are full."""
-        for node in (self._crews[service].nodes() & self._loads.keys()) | self._given[service]:
+        for node in (self._by_service[service].nodes() & self._loads.keys()) | self._given[service]:
             yield self._loads[node]
 
     def awaits_images(self, task: Task) -> bool:
@@ -555,12 +555,12 @@ class _Places:
         return self._versions[id_]
 
 
-class Room(_Places):
+class Room(_Placer):
     """Where tasks would fit, for updates with a waiting task to ask. It serves one look."""
 
     def __init__(self, view: View, task_index: TaskIndex) -> None:
         super().__init__(view, {}, (), {})
-        self._census = task_index
+        self._task_index = task_index
         self._fits: dict[tuple[VersionId, NodeId], bool] = {}
         #: A task of each version that waits for a node, by the node that it has to be.
         self._waiting: dict[NodeId, dict[VersionId, Task]] = {}
@@ -571,9 +571,9 @@ class Room(_Places):
         if self._is_counted:
             return
         self._is_counted = True
-        for task in self._census.waiting.values():
+        for task in self._task_index.waiting.values():
             self._waiting.setdefault(task.only_node, {})[version_id(task)] = task
-        self._loads = yield from self._census.loads(self._view)
+        self._loads = yield from self._task_index.loads(self._view)
 
     def fits(self, like: Task, node: NodeId) -> bool:
         """Whether another task *like* this one fits on *node*, or anywhere if that is ""."""

@@ -63,16 +63,16 @@ class Session:
         """Send what changed since it was last told; all of it the first time."""
         full = self._sequence == 0
         plan = assignments.of(self.node)
-        parcels = assignments.parcels(self._told, self._without_held(plan) if full else plan)
+        diffs = assignments.parcels(self._told, self._without_held(plan) if full else plan)
         self._told = plan
         # A rotation waits until the node has acknowledged the cluster's record, also a change of it
         # that is not for nodes, such as a new token.
         is_awaited = cluster is not None and self._sent_at < cluster.version <= index
         was_drained, self._is_drained = self._is_drained, assignments.is_drained(self.node)
-        if not (parcels or full or is_awaited or was_drained != self._is_drained):
+        if not (diffs or full or is_awaited or was_drained != self._is_drained):
             self.position.told = index
             return
-        pieces = list(in_pieces(parcels, attrgetter("bytes_max"), lambda one: len(one.keys)))
+        pieces = list(in_pieces(diffs, attrgetter("bytes_max"), lambda one: len(one.keys)))
         for number, piece in enumerate(pieces, 1):
             self._sequence += 1
             assign = Assign(
@@ -84,12 +84,12 @@ class Session:
                 past_epochs=cluster.past_epochs if cluster is not None else (),
                 drained=self._is_drained,
             )
-            puts = _joined([parcel for parcel in piece if parcel.bodies])
-            removes = _joined([parcel for parcel in piece if not parcel.bodies])
+            puts = _joined([diff for diff in piece if diff.bodies])
+            removes = _joined([diff for diff in piece if not diff.bodies])
             record = pack_with(assign, {"puts": puts, "removes": removes})
             await self.stream.send_bodies([wire.enclose(Assign, record)])
         self.position.told = self._sent_at = index
-        if parcels or full:
+        if diffs or full:
             self.position.changed = index
 
     def _without_held(self, plan: Plan) -> Plan:
@@ -102,6 +102,6 @@ class Session:
         return replace(plan, own={**plan.own, **held}) if held else plan
 
 
-def _joined(parcels: list[AssignmentDiff]) -> tuple[int, bytes]:
-    count = sum([len(parcel.keys) for parcel in parcels])
-    return count, b"".join([parcel.pack() for parcel in parcels])
+def _joined(diffs: list[AssignmentDiff]) -> tuple[int, bytes]:
+    count = sum([len(diff.keys) for diff in diffs])
+    return count, b"".join([diff.pack() for diff in diffs])

@@ -68,7 +68,7 @@ def find_loss(view: View, service: Service, task: Task) -> Loss | None:
 
 
 def fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Decisions:
-    """See that one place (a slot, or a node of a global service) has its one task."""
+    """See that one slot, or one node of a global service, has its one task."""
     decisions = Decisions()
     good: list[Task] = []
     left: list[Task] = []
@@ -152,7 +152,7 @@ def _wait_for_replacing(view: View, service: Service, good: list[Task]) -> Decis
 def _start_again(
     view: View, service: Service, tasks: list[Task], new: NewTask, *, must_move: bool = False
 ) -> Decisions:
-    """A place without a task that is meant to run: the first one, or one after an end.
+    """A slot without a task that is meant to run: the first one, or one after an end.
 
     Where a task *must_move*, its successors are tried until one has run, whatever the policy is.
     """
@@ -209,7 +209,7 @@ def _outlasted_window(policy: RestartPolicy, ended: list[Task]) -> bool:
 def tried_again_at(view: View, task: Task, siblings: list[Task]) -> float | None:
     """When another one is made for *task*, which was rejected; None: not now, or it was already.
 
-    *siblings* are all of its place.
+    *siblings* are all of its slot.
     """
     service = view.state.services.get(task.service)
     is_last = max(siblings, key=lambda other: (other.created_at, other.id)).id == task.id

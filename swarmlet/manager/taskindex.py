@@ -1,11 +1,11 @@
 """Indexes the tasks by service, slot and node, and updates the index as the state changes. Pure.
 
-A leader has one, which goes from view to view by the tasks that differ. So a role may look at
-everything each time, and yet one change costs it no look at each of thousands of tasks. A census
-that has followed says the same as a new one: nothing depends on having seen an event.
+A leader has one index, and updates it from view to view with the tasks that differ. So a loop can
+consider everything each time, and yet one change does not cost it a look at thousands of tasks. An
+updated index equals a new one: nothing depends on having seen an event.
 
-The roles take turns, so it is changed in place. The dispatcher's sessions go on reading earlier
-views, and have rosters instead (nodetasks.py).
+The loops take turns, so it is changed in place. The dispatcher's sessions go on reading earlier
+views, and have their own index (nodetasks.py).
 """
 
 from __future__ import annotations
@@ -28,58 +28,58 @@ from swarmlet.manager.decisions import (
 )
 from swarmlet.manager.filters import Load, Version, VersionId, read_version, size_of, version_id
 from swarmlet.manager.hostconflicts import bridge_ports_of, devices_of
-from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
+from swarmlet.manager.view import SlotKey, View, is_wanted, slot_key
 from swarmlet.model import Desired, NodeId, Observation, ServiceId, Task, TaskId
 from swarmlet.util.mapdiff import differing
 
-# The tasks of one service by their places, so that a loop finds the few that need it.
+# The tasks of one service by their slots, so that a loop finds the few that need it.
 
 
 Tasks: TypeAlias = dict[TaskId, Task]
 
 
 class ServiceTasks:
-    """A census keeps it; others only read. No group in it is empty.
+    """The task index keeps it; others only read. No group in it is empty.
 
-    A task is *sole* if it is the only wanted one of its place, as almost all are.
+    A task is *sole* if it is the only wanted one of its slot, as almost all are.
     """
 
     def __init__(self) -> None:
         #: Ended tasks too, in the order in which they were made.
-        self.places: dict[PlaceKey, Tasks] = {}
+        self.slots: dict[SlotKey, Tasks] = {}
         #: The sole tasks, by version.
-        self.sole: dict[int, dict[PlaceKey, Task]] = {}
-        #: Their places, by version and node.
-        self.sole_on: dict[int, dict[NodeId, set[PlaceKey]]] = {}
-        #: The places without a wanted task, and those with several.
-        self.vacant: set[PlaceKey] = set()
-        self.doubled: set[PlaceKey] = set()
-        #: The places with a task that is only to get READY.
-        self.held: set[PlaceKey] = set()
-        #: The places that were given up: all their tasks are being removed.
-        self.given_up: set[PlaceKey] = set()
-        #: The places where a task has completed, by its version.
-        self.done: dict[int, set[PlaceKey]] = {}
-        #: How many ended tasks each place keeps.
-        self.history: dict[PlaceKey, int] = {}
+        self.sole: dict[int, dict[SlotKey, Task]] = {}
+        #: Their slots, by version and node.
+        self.sole_on: dict[int, dict[NodeId, set[SlotKey]]] = {}
+        #: The slots without a wanted task, and those with several.
+        self.vacant: set[SlotKey] = set()
+        self.doubled: set[SlotKey] = set()
+        #: The slots with a task that is only to get READY.
+        self.held: set[SlotKey] = set()
+        #: The slots that were given up: all their tasks are being removed.
+        self.given_up: set[SlotKey] = set()
+        #: The slots where a task has completed, by its version.
+        self.done: dict[int, set[SlotKey]] = {}
+        #: How many ended tasks each slot keeps.
+        self.history: dict[SlotKey, int] = {}
         #: The tasks that have ended or are to stop, by version.
         self.over: dict[int, Tasks] = {}
         #: The tasks without an outcome that are not known to be ready and never to have ended.
         self.uneasy: Tasks = {}
 
     def __iter__(self) -> Iterator[Task]:
-        return chain.from_iterable(map(dict.values, self.places.values()))
+        return chain.from_iterable(map(dict.values, self.slots.values()))
 
-    def tasks_in(self, places: Iterable[PlaceKey]) -> list[Task]:
-        return [task for place in sorted(places) for task in self.places[place].values()]
+    def tasks_in(self, slots: Iterable[SlotKey]) -> list[Task]:
+        return [task for slot in sorted(slots) for task in self.slots[slot].values()]
 
-    def tasks_outside(self, places: Set[PlaceKey]) -> list[Task]:
-        return self.tasks_in(self.places.keys() - places)
+    def tasks_outside(self, slots: Set[SlotKey]) -> list[Task]:
+        return self.tasks_in(self.slots.keys() - slots)
 
-    def sole_where(self, version: int, is_meant: Callable[[NodeId], bool]) -> set[PlaceKey]:
+    def sole_where(self, version: int, is_meant: Callable[[NodeId], bool]) -> set[SlotKey]:
         """The places of the sole tasks of *version* on some nodes."""
         nodes = self.sole_on[version]
-        return set[PlaceKey]().union(*map(nodes.__getitem__, filter(is_meant, nodes)))
+        return set[SlotKey]().union(*map(nodes.__getitem__, filter(is_meant, nodes)))
 
     def has_version(self, version: int) -> bool:
         if version in self.sole or version in self.over:
@@ -92,23 +92,23 @@ class ServiceTasks:
 
     def _doubles(self) -> Iterator[Task]:
         """The wanted tasks that are not sole."""
-        return (task for at in self.doubled for task in self.places[at].values() if is_wanted(task))
+        return (task for at in self.doubled for task in self.slots[at].values() if is_wanted(task))
 
-    def change(self, place: PlaceKey, changes: Iterable[tuple[TaskId, Task | None]]) -> None:
-        """Take other tasks for these ids in one *place*; None: it is gone."""
-        if (tasks := self.places.get(place)) is None:
-            tasks = self.places[place] = {}
+    def change(self, slot: SlotKey, changes: Iterable[tuple[TaskId, Task | None]]) -> None:
+        """Take other tasks for these ids in one *slot*; None: it is gone."""
+        if (tasks := self.slots.get(slot)) is None:
+            tasks = self.slots[slot] = {}
         else:
-            self._unfile(place, tasks)
+            self._unfile(slot, tasks)
         for id_, task in changes:
             if task is None:
                 del tasks[id_]
             else:
                 tasks[id_] = task
         if tasks:
-            self._file(place, tasks)
+            self._file(slot, tasks)
         else:
-            del self.places[place]
+            del self.slots[slot]
 
     def see(self, id_: TaskId, task: Task | None, seen: Observation | None) -> None:
         """Take what is known of a task now; None: it is gone."""
@@ -118,7 +118,7 @@ class ServiceTasks:
         else:
             self.uneasy[id_] = task
 
-    def _file(self, place: PlaceKey, tasks: Tasks) -> None:
+    def _file(self, slot: SlotKey, tasks: Tasks) -> None:
         wanted, ended, is_used = [], 0, False
         for task in tasks.values():
             is_kept = task.desired < Desired.REMOVE
@@ -126,37 +126,37 @@ class ServiceTasks:
             if is_wanted(task):
                 wanted.append(task)
                 if task.desired is Desired.READY:
-                    self.held.add(place)
+                    self.held.add(slot)
                 continue
             self.over.setdefault(task.spec_version, {})[task.id] = task
             if task.outcome is not None and is_kept:
                 ended += 1
                 if task.completed:
-                    self.done.setdefault(task.spec_version, set()).add(place)
+                    self.done.setdefault(task.spec_version, set()).add(slot)
         if len(wanted) == 1:
             version = wanted[0].spec_version
-            self.sole.setdefault(version, {})[place] = wanted[0]
-            self.sole_on.setdefault(version, {}).setdefault(wanted[0].node, set()).add(place)
+            self.sole.setdefault(version, {})[slot] = wanted[0]
+            self.sole_on.setdefault(version, {}).setdefault(wanted[0].node, set()).add(slot)
         else:
-            (self.doubled if wanted else self.vacant).add(place)
+            (self.doubled if wanted else self.vacant).add(slot)
         if not is_used:
-            self.given_up.add(place)
+            self.given_up.add(slot)
         if ended:
-            self.history[place] = ended
+            self.history[slot] = ended
 
-    def _unfile(self, place: PlaceKey, tasks: Tasks) -> None:
+    def _unfile(self, slot: SlotKey, tasks: Tasks) -> None:
         for marked in (self.vacant, self.doubled, self.held, self.given_up):
-            marked.discard(place)
-        self.history.pop(place, None)
+            marked.discard(slot)
+        self.history.pop(slot, None)
         for task in tasks.values():
             version = task.spec_version
             if not is_wanted(task):
                 drop(self.over, version, task.id)
-                if place in self.done.get(version, ()):
-                    drop(self.done, version, place)
-            elif place in self.sole.get(version, ()):
-                drop(self.sole, version, place)
-                drop(self.sole_on[version], task.node, place)
+                if slot in self.done.get(version, ()):
+                    drop(self.done, version, slot)
+            elif slot in self.sole.get(version, ()):
+                drop(self.sole, version, slot)
+                drop(self.sole_on[version], task.node, slot)
                 if version not in self.sole:
                     del self.sole_on[version]
 
@@ -268,7 +268,7 @@ def _share(version: Version | None) -> Hashable:
     return version and (size_of(version), version.any_ports)
 
 
-def census_of(view: View, task_index: TaskIndex | None = None) -> Steps[TaskIndex]:
+def index_of(view: View, task_index: TaskIndex | None = None) -> Steps[TaskIndex]:
     """Bring *task_index* to *view*, or make one."""
     task_index = task_index or TaskIndex()
     yield from task_index.follow(view)
@@ -285,9 +285,9 @@ class TaskIndex:
         self._tasks: Mapping[TaskId, Task] = {}
         self._observations: Mapping[TaskId, Observation] = {}
         self._is_whole = True
-        self._holdings = AddressCounts()
+        self._address_counts = AddressCounts()
         self._loads = Loads()
-        self.crews: dict[ServiceId, ServiceTasks] = {}
+        self.by_service: dict[ServiceId, ServiceTasks] = {}
         #: The tasks that are on each node, and have no outcome.
         self.on_node: dict[NodeId, Tasks] = {}
         #: The tasks that are to stop and have no outcome, by node; "" has those that never had one.
@@ -304,44 +304,44 @@ class TaskIndex:
         were, tasks, seen = self._tasks, view.state.tasks, view.observations
         changed = differing(were, tasks)
         # By place: one with a long history is gone through once, however many of its tasks differ.
-        places: dict[tuple[ServiceId, PlaceKey], dict[TaskId, Task | None]] = {}
+        slots: dict[tuple[ServiceId, SlotKey], dict[TaskId, Task | None]] = {}
         for id_, pause in paced(changed):
             yield from pause
             if (was := were.get(id_)) is not None:
-                places.setdefault((was.service, place_key(was)), {})[id_] = None
-                self.crews[was.service].see(id_, None, None)
+                slots.setdefault((was.service, slot_key(was)), {})[id_] = None
+                self.by_service[was.service].see(id_, None, None)
                 self._leave(was)
             if (task := tasks.get(id_)) is not None:
-                places.setdefault((task.service, place_key(task)), {})[id_] = task
+                slots.setdefault((task.service, slot_key(task)), {})[id_] = task
                 self._enter(task)
-                self.crews[task.service].see(id_, task, seen.get(id_))
-        for ((service, place), changes), pause in paced(places.items()):
+                self.by_service[task.service].see(id_, task, seen.get(id_))
+        for ((service, slot), changes), pause in paced(slots.items()):
             yield from pause
-            self.crews[service].change(place, changes.items())
-        for service in {service for service, _ in places}:
-            if not self.crews[service].places:
-                del self.crews[service]
+            self.by_service[service].change(slot, changes.items())
+        for service in {service for service, _ in slots}:
+            if not self.by_service[service].slots:
+                del self.by_service[service]
         for id_, pause in paced(differing(self._observations, seen)):
             yield from pause
             if (task := tasks.get(id_)) is not None:
-                self.crews[task.service].see(id_, task, seen.get(id_))
+                self.by_service[task.service].see(id_, task, seen.get(id_))
         self._tasks, self._observations, self._is_whole = tasks, seen, True
 
-    def crew_of(self, service: ServiceId) -> ServiceTasks:
-        return self.crews.get(service) or _NOBODY
+    def tasks_of(self, service: ServiceId) -> ServiceTasks:
+        return self.by_service.get(service) or _NOBODY
 
     def loads(self, view: View, attempt: Attempt = straight) -> Steps[dict[NodeId, Load]]:
         """What each node has, in the order of their ids. *view* is the one that was followed."""
         return self._loads.follow(view, self.on_node, attempt)
 
-    def holdings_in(self, state: ClusterState) -> AddressCounts | None:
+    def address_counts_in(self, state: ClusterState) -> AddressCounts | None:
         """The addresses of the tasks, if it is *state* that they were counted in."""
-        return self._holdings if self._is_whole and self._tasks is state.tasks else None
+        return self._address_counts if self._is_whole and self._tasks is state.tasks else None
 
     def _enter(self, task: Task) -> None:
-        if task.service not in self.crews:
-            self.crews[task.service] = ServiceTasks()
-        self._holdings.count(task, 1)
+        if task.service not in self.by_service:
+            self.by_service[task.service] = ServiceTasks()
+        self._address_counts.count(task, 1)
         if task.outcome is not None:
             if task.desired >= Desired.REMOVE:
                 self.removed[task.id] = task
@@ -355,7 +355,7 @@ class TaskIndex:
             self.waiting[task.id] = task
 
     def _leave(self, task: Task) -> None:
-        self._holdings.count(task, -1)
+        self._address_counts.count(task, -1)
         if task.outcome is not None:
             self.removed.pop(task.id, None)
             return

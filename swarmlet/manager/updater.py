@@ -38,7 +38,7 @@ from swarmlet.manager.scheduler import Room
 from swarmlet.manager.stickynodes import is_pinned, last_at_home
 from swarmlet.manager.taskindex import ServiceTasks
 from swarmlet.manager.updateorder import config_of, order_of
-from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
+from swarmlet.manager.view import SlotKey, View, is_wanted, slot_key
 from swarmlet.model import (
     Connection,
     Desired,
@@ -121,9 +121,7 @@ def advance_in_steps(
     if isinstance(service.spec.mode, Global):
         # An update waits for no node that is away, perhaps for months, and takes no task from a
         # paused one, which would get no other. Those are replaced later (orchestrator.py).
-        absent = {
-            node for node in service_tasks.places if not _takes_tasks(view, NodeId(str(node)))
-        }
+        absent = {node for node in service_tasks.slots if not _takes_tasks(view, NodeId(str(node)))}
     passed, queues = yield from _passed_over(view, service, service_tasks, absent, config)
     tasks = service_tasks.tasks_outside(passed | absent)
     crashes = yield from _failures(view, service, tasks, config)
@@ -299,14 +297,14 @@ def _unplaceable(
     view: View,
     service: Service,
     service_tasks: ServiceTasks,
-    places: list[_Slot],
+    slots: list[_Slot],
     room: Room,
 ) -> Steps[dict[tuple[int, NodeId], Task]]:
     """The new tasks that fit nowhere, and would not in the version that ran before, by place."""
     waiting = [
-        place.new[0]
-        for place in places
-        if len(place.new) == 1 and not place.new[0].node and place.new[0].id in view.explanations
+        slot.new[0]
+        for slot in slots
+        if len(slot.new) == 1 and not slot.new[0].node and slot.new[0].id in view.explanations
     ]
     if not waiting:
         return {}
@@ -316,7 +314,7 @@ def _unplaceable(
     before = max(older, key=attrgetter("created_at", "id"), default=waiting[0])
     held = {
         task.place
-        for task in service_tasks.tasks_in(map(place_key, waiting))
+        for task in service_tasks.tasks_in(map(slot_key, waiting))
         if task.spec_version != version and task.outcome is None and view.is_up(task.node)
     }
     return {
@@ -353,10 +351,10 @@ def _with_room(
 ) -> Steps[list[_Slot]]:
     """The *dirty* places that have room, and the first *most* such of each of the *queues*."""
     found = []
-    for place, pause in paced(dirty):
+    for slot, pause in paced(dirty):
         yield from pause
-        if all(map(has_room, place.old)):
-            found.append(place)
+        if all(map(has_room, slot.old)):
+            found.append(slot)
     for queue in queues:
         enough = len(found) + most
         for old, pause in paced(queue):
@@ -365,7 +363,7 @@ def _with_room(
                 found.append(_Slot([old], []))
                 if len(found) == enough:
                     break
-    return sorted(found, key=lambda place: place.old[0].place)
+    return sorted(found, key=lambda slot: slot.old[0].place)
 
 
 def is_current(service: Service, task: Task) -> bool:
@@ -402,9 +400,9 @@ def _passed_over(
     view: View,
     service: Service,
     service_tasks: ServiceTasks,
-    absent: Set[PlaceKey],
+    absent: Set[SlotKey],
     config: UpdateConfig,
-) -> Steps[tuple[set[PlaceKey], list[Iterable[Task]]]]:
+) -> Steps[tuple[set[SlotKey], list[Iterable[Task]]]]:
     """The slots, or else the nodes, that are plainly done or far from their turn.
 
     The next step is the same without them, and costs much less. The first of each kind are not
@@ -413,19 +411,19 @@ def _passed_over(
     """
     version, now, since = service.spec_version, view.now, service.spec_version_at
     ended = service_tasks.over.get(version, {}).values()
-    may_have_failed = {place_key(task) for task in ended if task.created_at >= since}
+    may_have_failed = {slot_key(task) for task in ended if task.created_at >= since}
     unclear = absent | may_have_failed
     is_unsteady = cache(lambda node: not _is_steady(view, node))
-    uneasy = {place_key(task) for task in service_tasks.uneasy.values() if is_wanted(task)}
+    uneasy = {slot_key(task) for task in service_tasks.uneasy.values() if is_wanted(task)}
     uneasy = uneasy.union(
         *(service_tasks.sole_where(each, is_unsteady) for each in service_tasks.sole)
     )
     yield
     new, ready_since = service_tasks.sole.get(version, {}), view.ready_since
     done = [
-        place
-        for place in new.keys() - unclear - uneasy
-        if ready_since.get(new[place].id, now) + config.monitor + config.delay < now
+        slot
+        for slot in new.keys() - unclear - uneasy
+        if ready_since.get(new[slot].id, now) + config.monitor + config.delay < now
     ]
     passed, queues = set(sorted(done)[1:]), list[Iterable[Task]]()
     older = [tasks for each, tasks in service_tasks.sole.items() if each != version]
@@ -433,12 +431,12 @@ def _passed_over(
         _only_moves(view, service, next(iter(tasks.values()))) for tasks in older
     ):
         return passed, queues
-    old: dict[PlaceKey, Task] = reduce(or_, older, {})
+    old: dict[SlotKey, Task] = reduce(or_, older, {})
     idle = set()
-    for place, pause in paced(uneasy & old.keys()):
+    for slot, pause in paced(uneasy & old.keys()):
         yield from pause
-        if not view.is_ready(old[place]):
-            idle.add(place)
+        if not view.is_ready(old[slot]):
+            idle.add(slot)
     for kind in (old.keys() - idle, idle):
         later = sorted(kind - unclear)[config.parallelism :]
         passed.update(later)
@@ -464,7 +462,7 @@ def _slots(
     return by_key
 
 
-def _slots_away(view: View, service: Service, service_tasks: ServiceTasks) -> Steps[set[PlaceKey]]:
+def _slots_away(view: View, service: Service, service_tasks: ServiceTasks) -> Steps[set[SlotKey]]:
     """The slots that wait for their node. They are updated when it is back (_reopen)."""
     if not _waits_for_nodes(service):
         return set()
@@ -474,13 +472,13 @@ def _slots_away(view: View, service: Service, service_tasks: ServiceTasks) -> St
         for version in service_tasks.sole
     )
     away = set()
-    for slot, pause in paced(service_tasks.places.keys() - set[PlaceKey]().union(*present)):
+    for slot, pause in paced(service_tasks.slots.keys() - set[SlotKey]().union(*present)):
         yield from pause
         if bound:
-            if _waits_for_data(view, service, service_tasks.places[slot].values()):
+            if _waits_for_data(view, service, service_tasks.slots[slot].values()):
                 away.add(slot)
             continue
-        last = last_at_home(service_tasks.places[slot].values())
+        last = last_at_home(service_tasks.slots[slot].values())
         node = view.state.nodes.get(last.node) if last else None
         if last is None or node is None or _takes_tasks(view, node.id):
             continue
@@ -529,7 +527,7 @@ def _good_at(view: View, new: list[Task], monitor: float) -> float | None:
 def _failures(
     view: View, service: Service, tasks: list[Task], config: UpdateConfig
 ) -> Steps[dict[tuple[int, NodeId], Failure]]:
-    """The places where a task of this update failed, with the last reason.
+    """The slots where a task of this update failed, with the last reason.
 
     What failed before a paused update went on is forgotten. So is, as in Docker, what fails after
     it was watched for *monitor* seconds, and what a rollback found here and kept. A task that is

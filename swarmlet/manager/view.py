@@ -28,7 +28,7 @@ from swarmlet.model.localvolumes import Replica
 from swarmlet.util.records import dataclass
 
 #: A slot, or the node of a global service.
-PlaceKey: TypeAlias = int | NodeId
+SlotKey: TypeAlias = int | NodeId
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -260,13 +260,13 @@ def remember(
     )
 
 
-def place_key(task: Task) -> PlaceKey:
+def slot_key(task: Task) -> SlotKey:
     """Task.place without the tuple, which takes long to make and to hash for each of thousands."""
     return task.only_node or task.slot
 
 
 def history_key(task: Task) -> tuple[float, float, TaskId]:
-    """Orders the ended tasks of a place: the restart policy goes by the last.
+    """Orders the ended tasks of a slot: the restart policy goes by the last.
 
     One that ended by itself comes after the replacements that were called off while it ran.
     """

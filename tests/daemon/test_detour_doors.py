@@ -29,7 +29,7 @@ async def test_it_listens_at_its_present_address_there_unless_it_keeps_to_loopba
         monkeypatch.setattr(listeners, "is_loopback", lambda _: False)
     hosts = "127.0.0.2", "127.0.0.3"
     with closing(await founder(tmp_path)) as node:
-        first = await listeners.open_doors("127.0.0.1", 0)
+        first = await listeners.open_node_port("127.0.0.1", 0)
         node._listen = first.listeners[0].socket.getsockname()
         node.gossip.configure(Keyring(b"cluster", {1: bytes(32)}, 1), "lan", {})
         async with trio.open_nursery() as nursery:

@@ -15,7 +15,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from swarmlet.api.backend import LocalState, LocalStatus
 from swarmlet.daemon import membership
 from swarmlet.daemon.config import Settings
-from swarmlet.daemon.membership import BETWEEN_LEADERS, SESSION_PATIENCE, MembershipController
+from swarmlet.daemon.membership import BETWEEN_LEADERS, SESSION_TIMEOUT, MembershipController
 from swarmlet.manager.errors import Conflicting
 
 
@@ -69,7 +69,7 @@ async def test_a_node_is_active_while_it_changes_its_role(
         assert state_of(host) == ("active", "")
         if finds_managers:  # and loses them again
             host.node.session.set()
-        await trio.sleep(1 if finds_managers else SESSION_PATIENCE)
+        await trio.sleep(1 if finds_managers else SESSION_TIMEOUT)
         assert state_of(host) == ("pending", "away")
 
 
@@ -77,7 +77,7 @@ async def test_a_worker_is_active_between_two_leaders(
     tmp_path, monkeypatch, autojump_clock
 ) -> None:
     async with changing_role(tmp_path, monkeypatch) as host:
-        await trio.sleep(2 * SESSION_PATIENCE)
+        await trio.sleep(2 * SESSION_TIMEOUT)
         host.node.agent.link.lost_at = trio.current_time()
         await trio.sleep(BETWEEN_LEADERS - 1)
         assert state_of(host) == ("active", "")

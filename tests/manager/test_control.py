@@ -309,7 +309,7 @@ def test_a_node_whose_join_was_broken_off_is_forgotten_and_one_that_is_away_is_n
     world.edit_node("n2", state=NodeState.DOWN, state_since=world.now, created_at=world.now)
     world.tick(1)
     world.lose("n3")
-    world.now += reaper.NEWCOMER_PATIENCE
+    world.now += reaper.NEWCOMER_TIMEOUT
     world.tick(1)
     assert list(world.state.nodes) == ["n1", "n3"]
 

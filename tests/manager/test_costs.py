@@ -22,9 +22,9 @@ from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, at_once, straight
 from swarmlet.manager.draining import Draining, Position
 from swarmlet.manager.errors import Conflicting
-from swarmlet.manager.nodetasks import roster_of
+from swarmlet.manager.nodetasks import by_node_of
 from swarmlet.manager.ports import Ports
-from swarmlet.manager.view import place_key
+from swarmlet.manager.view import slot_key
 from swarmlet.model import (
     EndpointSpec,
     NodeId,
@@ -46,7 +46,7 @@ def calls_in(steps) -> list[int]:
 
     def count(frame, event, _argument):
         # That one only reads a field.
-        counts[-1] += event == "call" and frame.f_code is not place_key.__code__
+        counts[-1] += event == "call" and frame.f_code is not slot_key.__code__
 
     gc.disable()  # else what earlier tests have left may be finalized here
     sys.setprofile(count)
@@ -148,7 +148,7 @@ def telling(replicas: int):
 
 
 def listing(replicas: int):
-    return roster_of(running(replicas).view)
+    return by_node_of(running(replicas).view)
 
 
 @pytest.mark.parametrize(
@@ -181,7 +181,7 @@ def test_draining_costs_the_tasks_that_stop_and_the_nodes_but_not_each_pair() ->
         for task in world.state.tasks:
             world.observe(task, TaskState.RUNNING, ready=True)
         view, draining = world.view, Draining()
-        stopping = at_once(roster_of(view)).stopping
+        stopping = at_once(by_node_of(view)).stopping
         count = sum(calls_in(map(partial(draining.step, view, stopping.values(), agents), [0])))
         assert draining.leaving == dict.fromkeys(stopping, True)
         return count

@@ -14,7 +14,7 @@ from tests.manager.world import World
 
 async def waits_of_passes(changes: int, *, every: float, work: float) -> list[float]:
     bell, waits, seen = Notifier(), [], 0
-    lulls = Debounce(lambda: bell.rung)
+    debounce = Debounce(lambda: bell.rung)
 
     async def change() -> None:
         for _ in range(changes):
@@ -29,7 +29,7 @@ async def waits_of_passes(changes: int, *, every: float, work: float) -> list[fl
             ended = trio.current_time()
             await bell.wait_beyond(seen)
             woken = trio.current_time()
-            await lulls.wait(began, ended)
+            await debounce.wait(began, ended)
             waits.append(round(trio.current_time() - woken, 6))
             seen = bell.rung
     return waits

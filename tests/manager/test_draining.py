@@ -12,7 +12,7 @@ from swarmlet.cluster.state import SCHEMA
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import at_once
 from swarmlet.manager.draining import HELD_SECONDS_MAX, Draining, Position
-from swarmlet.manager.nodetasks import roster_of
+from swarmlet.manager.nodetasks import by_node_of
 from swarmlet.model import Desired, NodeState, Task
 from swarmlet.util.codec import unpack_untrusted
 from tests.manager.world import World, on_network, service_spec
@@ -34,7 +34,7 @@ def leaving() -> tuple[World, Task]:
 
 
 def step(draining: Draining, world: World, agents: list[Position], now: float) -> None:
-    draining.step(world.view, at_once(roster_of(world.view)).stopping.values(), agents, now)
+    draining.step(world.view, at_once(by_node_of(world.view)).stopping.values(), agents, now)
 
 
 def told(world: World, task: Task, draining: Draining) -> TaskAssignment:

@@ -8,7 +8,7 @@ import pytest
 
 from swarmlet.manager.decisions import at_once
 from swarmlet.manager.filters import version_id
-from swarmlet.manager.nodetasks import roster_of
+from swarmlet.manager.nodetasks import by_node_of
 from swarmlet.manager.view import View
 from swarmlet.model import Desired, ReplicatedJob, TaskState
 from tests.manager.test_simulation import act
@@ -16,7 +16,7 @@ from tests.manager.world import World, service_spec
 
 
 def made(view, before=None):
-    return at_once(roster_of(view, before))
+    return at_once(by_node_of(view, before))
 
 
 def stirred(world: World) -> View:

@@ -133,8 +133,8 @@ class PlainCandidates:
         ]
 
 
-class PlainPlaces(scheduler._Places):
-    def recall(self, crews):
+class PlainPlaces(scheduler._Placer):
+    def recall(self, by_service):
         view = self._view
         self._loads = {
             id_: Load(node, known_devices=devices_of(view, id_))
@@ -280,7 +280,7 @@ def test_nodes_and_reasons_are_those_of_a_plain_search(seed: int, monkeypatch) -
     found = [scheduler.schedule(view) for view in views]
     assert any(places for places, _ in found)
     assert any(reasons for _, reasons in found)
-    monkeypatch.setattr(scheduler, "_Places", PlainPlaces)
+    monkeypatch.setattr(scheduler, "_Placer", PlainPlaces)
     for view, placements in zip(views, found, strict=True):
         assert placements == scheduler.schedule(view)
 

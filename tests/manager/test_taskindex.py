@@ -14,7 +14,7 @@ from swarmlet.manager import orchestrator, reaper, scheduler, taskindex
 from swarmlet.manager.decisions import at_once
 from swarmlet.manager.errorboundary import ErrorBoundary
 from swarmlet.manager.filters import read_version
-from swarmlet.manager.taskindex import ServiceTasks, TaskIndex, census_of
+from swarmlet.manager.taskindex import ServiceTasks, TaskIndex, index_of
 from swarmlet.manager.view import View
 from swarmlet.model import ReplicatedJob, Resources
 from tests.manager.leading import NO_FILES
@@ -25,14 +25,16 @@ from tests.seeds import fresh
 
 def contents(task_index: TaskIndex, view: View):
     found = {name: value for name, value in vars(task_index).items() if not name.startswith("_")}
-    found["crews"] = {id_: vars(service_tasks) for id_, service_tasks in task_index.crews.items()}
+    found["by_service"] = {
+        id_: vars(service_tasks) for id_, service_tasks in task_index.by_service.items()
+    }
     counted = list(at_once(task_index.loads(view)).items())
-    return found, counted, vars(task_index._holdings)
+    return found, counted, vars(task_index._address_counts)
 
 
 def assert_as_new(world: World) -> None:
     view = world.view
-    followed, new = at_once(census_of(view, world.task_index)), at_once(census_of(view))
+    followed, new = at_once(index_of(view, world.task_index)), at_once(index_of(view))
     assert contents(followed, view) == contents(new, view)
 
 
@@ -88,7 +90,7 @@ def test_one_that_failed_half_way_begins_again(monkeypatch) -> None:
         patch.setattr(ServiceTasks, "change", Mock(side_effect=MemoryError))
         with pytest.raises(MemoryError):
             world.look()
-    assert world.task_index.holdings_in(world.state) is None
+    assert world.task_index.address_counts_in(world.state) is None
     assert_as_new(world)
 
 

@@ -268,7 +268,7 @@ class World:
         return placements
 
     def _enact(self, decisions: Sequence[Decision]) -> None:
-        holdings = self.task_index.holdings_in(self.state)
+        holdings = self.task_index.address_counts_in(self.state)
         for change, _ in changes_of(
             self.state, decisions, term=TERM, now=self.now, rng=self.rng, holdings=holdings
         ):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from swarmlet.api.cluster.taskhistory import Row, ids_beginning, in_places_of, rows_of
+from swarmlet.api.cluster.taskhistory import Row, ids_beginning, in_slots_of, rows_of
 from swarmlet.api.convert.task import task_name
 from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.errors import Ambiguous, NotFound
@@ -49,7 +49,7 @@ def find_row(view: View, reference: str, *, masked: bool = False) -> Row:
         meant = {id_: task for id_, task in meant.items() if id_ == start}
     if len(meant) > 1:
         raise Ambiguous("task", reference, len(meant))
-    tasks = in_places_of(view.state.tasks.values(), meant.values())
+    tasks = in_slots_of(view.state.tasks.values(), meant.values())
     rows = {row.task.id: row for row in rows_of(view, tasks, masked=masked)}
     services = view.state.services
     return _find(

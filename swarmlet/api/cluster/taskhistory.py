@@ -84,7 +84,7 @@ def ids_beginning(view: View, start: str) -> dict[str, Task]:
     return found
 
 
-def in_places_of(tasks: Collection[Task], some: Iterable[Task]) -> list[Task]:
+def in_slots_of(tasks: Collection[Task], some: Iterable[Task]) -> list[Task]:
     """Those of *tasks* that share a place with one of *some*: rows_of() needs all of a place."""
     places: dict[str, set[object]] = {}
     for task in some:

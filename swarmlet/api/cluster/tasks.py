@@ -11,7 +11,7 @@ import trio
 
 from swarmlet.api.cluster.lookup import find_node, find_row, find_service
 from swarmlet.api.cluster.redaction import mask_template
-from swarmlet.api.cluster.taskhistory import Row, in_places_of, recent, rows_of
+from swarmlet.api.cluster.taskhistory import Row, in_slots_of, recent, rows_of
 from swarmlet.api.convert.network import write_network_brief
 from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.convert.task import desired_of, in_brief, state_name, task_name, write_task
@@ -134,7 +134,7 @@ def _candidates(view: View, filters: Filters, *, whole: bool) -> list[Task]:
         labelled = {task.service for task in one_of_each if _has_labels(task, filters, view.state)}
         tasks = [task for task in tasks if task.service in labelled]
     if (nodes := filters.get("node")) and not whole:
-        tasks = in_places_of(tasks, (task for task in tasks if task.node in nodes))
+        tasks = in_slots_of(tasks, (task for task in tasks if task.node in nodes))
     return tasks
 
 
