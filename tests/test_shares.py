@@ -135,7 +135,7 @@ async def test_a_volume_is_a_folder_of_a_server() -> None:
         await run(
             "sh", "-c", "docker run --name=waits -v silent:/d busybox true > /tmp/waits 2>&1 &"
         )
-        await eventually(lambda: run("pgrep", "-f", "mounter"), within=PATIENCE)
+        await eventually(lambda: run("pgrep", "-f", "mounthelper"), within=PATIENCE)
         assert await run("docker", *both, "cat /nfs/old") == "kept\n"
         await run("docker", "rm", "-f", "waits")
         await run("docker", "volume", "rm", "silent")

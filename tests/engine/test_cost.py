@@ -67,7 +67,7 @@ async def test_finding_one_container_describes_no_other(tmp_path, monkeypatch):
         node = Mock(engine=engine, supervisor=supervisor)
         described = count(monkeypatch, lookup, "_by_hand")
         for reference in (one.id, one.id[:12], "one"):
-            assert lookup.find_container(node, reference).engine is one
+            assert lookup.find_container(node, reference).container is one
         assert described.call_count == 3
 
 
