@@ -5,13 +5,14 @@ What for
     of an engine work. What Docker does not have is under `/swarmlet/`.
 
 The life of a call
-    calls/        from the bytes of a request to its handler, here or on another node, and back
+    http/         routes a request to its handler, on this node or another
     cluster/      handlers: the swarm, nodes, services, tasks, secrets, configs
     containers/   handlers: containers here, and tasks' on other nodes
     host/         handlers: images, volumes, networks, the daemon and its disk
+    distribution/ the image registry that each node serves
     convert/      Docker's JSON to our records and back               (pure)
 
-    backend.py    what the API needs of the daemon: Protocols, with backend.py and raftstate.py
+    backend.py    what the API needs of the daemon: Protocols, with raftstate.py
 
     server.py joins them: make_router(node), then serve_unix(path, router.respond) for clients
     and serve_peer(peers, stream, router.respond, Peer(node, role)) for other nodes' streams.

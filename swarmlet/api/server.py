@@ -9,6 +9,7 @@ from swarmlet.api.http.call import Route
 from swarmlet.api.http.router import Router
 from swarmlet.http.listeners import client_context, serve_tcp, serve_unix
 from swarmlet.http.serving import serve_stream
+lazy from swarmlet.api.cluster import membership, routes
 
 __all__ = [
     "EARLY_ROUTES",
@@ -47,14 +48,10 @@ def make_router(node: LocalNode) -> Router:
 
 
 def routes_into_swarm() -> tuple[Route, ...]:
-    from swarmlet.api.cluster import membership
-
     return membership.ROUTES
 
 
 def routes_of_swarm() -> tuple[Route, ...]:
-    from swarmlet.api.cluster import routes
-
     return routes.ROUTES
 
 

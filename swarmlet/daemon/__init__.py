@@ -15,6 +15,14 @@ The life of a daemon
        another.
     6. When the daemon ends, containers run on; unless the host shuts down (hostshutdown.py).
 
+The map
+    the process     main config preflight memory sdnotify latemodules stackdump dns gatewaysubnet
+    every host      daemon events imagegc imagesharing registry passwords localcalls swarmnetworks
+    membership      membership joining founding enrolment admission removal clonednode
+    a node          node listeners gossip gossipstate peercalls roots quorum clusterevents
+    a manager       manager raftlog rafttransport logkeys imagepinning autoscaling
+    disasters       backup recovery splitbrain
+
 What always holds
     - Nesting is dependency: what is inside is ended first, and never outlives what it needs.
     - What fails in here for a reason of the world (a disk, a lost log) ends its own part, which

@@ -35,8 +35,9 @@ from swarmlet.cluster.store import NotLeader
 from swarmlet.daemon.config import RAFT_FOLDER, Membership, Settings
 from swarmlet.daemon.joining import find_reach, open_journal
 from swarmlet.daemon.logkeys import keys_for_raft
-from swarmlet.daemon.manager import cluster_bytes, new_epoch
+from swarmlet.daemon.manager import new_epoch
 from swarmlet.daemon.quorum import votes_missed_by
+from swarmlet.daemon.raftlog import cluster_bytes
 from swarmlet.identity import Credentials, KeyPair, NodeCertificate, Role, Vault, accept
 from swarmlet.identity.credentials import joining_context
 from swarmlet.identity.keys import BadKey

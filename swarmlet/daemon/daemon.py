@@ -48,12 +48,14 @@ from swarmlet.runtime.host import probe
 from swarmlet.runtime.oom import watch_oom_kills
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import UNMARKED, Boundary
+lazy from swarmlet.build.builder import Builder
+lazy from swarmlet.build.usage import FOLDER
+lazy from swarmlet.daemon.gossipstate import NodeGossipState
+lazy from swarmlet.daemon.membership import MembershipController
 
 if TYPE_CHECKING:
     from swarmlet.api.backend import GossipState
     from swarmlet.api.raftstate import Recovery
-    from swarmlet.build.builder import Builder
-    from swarmlet.daemon.membership import MembershipController
     from swarmlet.daemon.node import Node
     from swarmlet.manager.control import Control
     from swarmlet.manager.view import View
@@ -270,8 +272,6 @@ class Daemon:
         if self._belonging is None:
             await trio.to_thread.run_sync(import_module, "swarmlet.daemon.membership")
         if self._belonging is None:
-            from swarmlet.daemon.membership import MembershipController
-
             assert self._nursery is not None
             self._belonging = MembershipController(
                 settings=self.settings,
@@ -328,13 +328,9 @@ class Daemon:
 
     @cached_property
     def builder(self) -> Builder:
-        from swarmlet.build.builder import Builder  # most hosts build nothing
-
         return Builder(self.images, self.engine, self.settings.state_dir, self.start_soon)
 
     async def _prune_builds(self) -> None:
-        from swarmlet.build.usage import FOLDER
-
         if await trio.Path(self.settings.state_dir, FOLDER).exists():  # else no builder is loaded
             await self.builder.prune()
 
@@ -387,8 +383,6 @@ class Daemon:
 
     @property
     def gossip_state(self) -> GossipState:
-        from swarmlet.daemon.gossipstate import NodeGossipState
-
         return NodeGossipState(self.node)
 
     @property

@@ -22,6 +22,7 @@ from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import UNMARKED, Boundary
 from swarmlet.util.waiting import wait_any
+lazy from swarmlet.daemon.clusterevents import between
 
 if TYPE_CHECKING:
     from swarmlet.cluster.state import ClusterState
@@ -169,8 +170,6 @@ class EventBus:
         await wait_any([over.wait, follow])
 
     def _tell_changes(self, before: ClusterState, after: ClusterState) -> None:
-        from swarmlet.daemon.clusterevents import between  # with a swarm
-
         for h in between(before, after):
             event = Event(
                 type=h.kind,

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import time
 from dataclasses import asdict
-from pathlib import Path
 
 import trio
 
@@ -16,7 +15,7 @@ from swarmlet.api.backend import InitRequest
 from swarmlet.daemon.config import RAFT_FOLDER, Membership, Settings
 from swarmlet.daemon.joining import adopt_identity, find_data_path, find_reach
 from swarmlet.daemon.logkeys import keys_for_raft
-from swarmlet.daemon.manager import cluster_bytes
+from swarmlet.daemon.raftlog import cluster_bytes
 from swarmlet.identity import (
     CertificateAuthority,
     Credentials,
@@ -90,9 +89,3 @@ async def found_cluster(
         **asdict(reach),
     )
     return membership, credentials, founding
-
-
-async def make_log(vault: Vault, state_dir: Path, cluster: str) -> None:
-    """Make the empty log of a manager that joins *cluster*; the others fill it."""
-    keys, folder = keys_for_raft(vault), state_dir / RAFT_FOLDER
-    await trio.to_thread.run_sync(Replica.create, folder, keys, cluster_bytes(cluster))

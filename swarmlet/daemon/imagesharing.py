@@ -21,6 +21,8 @@ from swarmlet.images.reference import Digest, parse_reference
 from swarmlet.images.transfer import SOURCE_FAULTS
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import Table
+lazy from swarmlet.images.lookup import platforms_at, platforms_of
+lazy from swarmlet.manager.assignmentitems import node_view
 
 if TYPE_CHECKING:
     from swarmlet.api.backend import LocalNode
@@ -87,8 +89,6 @@ class NodeSharing:
     def holders(self, digests: Collection[str]) -> tuple[NodeView, ...]:
         if self._leadership is None:
             return ()
-        from swarmlet.manager.assignmentitems import node_view  # with a swarm
-
         state, known = self._leadership.store.state, self._leadership.observations.holders
         found = {node for digest in digests for node in known.get(digest, ())}
         # The word of what was pushed just now may still be on its way.
@@ -104,8 +104,6 @@ class NodeSharing:
         """
         if self._node is None or self._leadership is None:
             return frozenset()
-        from swarmlet.images.lookup import platforms_at, platforms_of
-
         images, reference = self._node.agent.images, parse_reference(image)
         target = Descriptor(Digest(str(reference.digest)), 0, "")
         with suppress(*SOURCE_FAULTS):

@@ -34,6 +34,7 @@ from swarmlet.daemon.config import (
     remove_log,
 )
 from swarmlet.daemon.listeners import open_node_port
+from swarmlet.daemon.raftlog import make_log
 from swarmlet.engine.host import advice_for
 from swarmlet.engine.taskids import TASK_ID
 from swarmlet.files.trees import remove_all
@@ -107,8 +108,6 @@ async def join_cluster(
     issued = await _enrol(managers, token, key, facts)
     credentials = await adopt_identity(vault, issued.chain, issued.bundle)
     if credentials.role is Role.MANAGER:
-        from swarmlet.daemon.founding import make_log
-
         await make_log(vault, settings.state_dir, credentials.cluster)
     asked = list(map(format_address, managers))
     membership = Membership(

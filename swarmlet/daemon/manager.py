@@ -6,7 +6,6 @@ inside of it, and ends with it.
 
 from __future__ import annotations
 
-import base64
 import dataclasses
 import logging
 import math
@@ -35,6 +34,7 @@ from swarmlet.daemon.autoscaling import Autoscaler, Dial
 from swarmlet.daemon.config import RAFT_FOLDER
 from swarmlet.daemon.imagepinning import LateImages
 from swarmlet.daemon.logkeys import LogKeyKeeper, keys_for_raft
+from swarmlet.daemon.raftlog import cluster_bytes
 from swarmlet.daemon.rafttransport import RaftLink
 from swarmlet.daemon.splitbrain import (
     FIRST_TIMEOUT,
@@ -630,8 +630,3 @@ class Manager:
 def new_epoch() -> int:
     """Return what tells the state from here on from any that another history led to."""
     return secrets.randbits(EPOCH_BITS) or 1
-
-
-def cluster_bytes(cluster: str) -> bytes:
-    """The 16 bytes that a cluster's id is the text of."""
-    return base64.b32decode(cluster.upper() + "=" * (-len(cluster) % 8))

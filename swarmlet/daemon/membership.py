@@ -59,10 +59,15 @@ from swarmlet.network.controller import HostNetwork
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.waiting import Stopped, leaf_of, run_unless, wait_any
+lazy from swarmlet.cluster.store import NotLeader
+lazy from swarmlet.daemon.backup import back_up, read_backup_untrusted, restore_cluster
+lazy from swarmlet.daemon.founding import found_cluster
+lazy from swarmlet.daemon.logkeys import keys_for_raft
+lazy from swarmlet.daemon.recovery import NodeRecovery
+lazy from swarmlet.manager.view import remember
 
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
-    from swarmlet.daemon.recovery import NodeRecovery
     from swarmlet.manager.control import Control
     from swarmlet.manager.leadership import Leadership
     from swarmlet.manager.view import View
@@ -314,8 +319,6 @@ class MembershipController:
         reason = votes_missed_by(node)
         if not reason:
             return None
-        from swarmlet.manager.view import remember
-
         state, gossip = node.manager.store.state, node.gossip
         return remember(state, gossip.alive(), time.time(), gossip.serving), reason
 
@@ -323,8 +326,6 @@ class MembershipController:
         manager = self.node.manager if self.node is not None else None
         if manager is None or manager.view is None:
             return False
-        from swarmlet.cluster.store import NotLeader
-
         try:
             await run_unless(manager.wait_current, lambda: bool(self.last_known), every=QUORUM_LOOK)
         except NotLeader, Stopped:
@@ -333,9 +334,6 @@ class MembershipController:
 
     @property
     def recovery(self) -> NodeRecovery:
-        from swarmlet.daemon.logkeys import keys_for_raft
-        from swarmlet.daemon.recovery import NodeRecovery
-
         return NodeRecovery(
             self.node,
             folder=self._settings.state_dir / RAFT_FOLDER,
@@ -358,8 +356,6 @@ class MembershipController:
 
     async def init(self, request: InitRequest) -> NodeId:
         """Make a new cluster with this node as its first manager."""
-        from swarmlet.daemon.founding import found_cluster
-
         return await self._begin_alone(
             "init", lambda: found_cluster(request, self._settings, self._vault)
         )
@@ -371,14 +367,10 @@ class MembershipController:
             raise Conflicting(f"this manager cannot make a backup: {node.lock}")
         if node is None or node.manager is None or node.manager.store.state.cluster is None:
             raise Conflicting("only a manager of a swarm can make a backup of it")
-        from swarmlet.daemon.backup import back_up
-
         return await back_up(node, self._settings.host_name, phrase)
 
     async def restore(self, data: bytes, phrase: str, *, listen: str, advertise: str) -> NodeId:
         """Become the manager that made the backup *data*, with the swarm's state as it was."""
-        from swarmlet.daemon.backup import read_backup_untrusted, restore_cluster
-
         read = partial(read_backup_untrusted, data, phrase, schema=SCHEMA)
         backup = await trio.to_thread.run_sync(read)
         restore = partial(restore_cluster, backup, listen=listen, advertise=advertise)

@@ -73,11 +73,12 @@ from swarmlet.transport import (
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.hostmemory import memory_bytes
+lazy from swarmlet.daemon.enrolment import ManagerEnrolment
+lazy from swarmlet.daemon.imagepinning import ImagePinner
+lazy from swarmlet.daemon.manager import Manager
 
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
-    from swarmlet.daemon.imagepinning import ImagePinner
-    from swarmlet.daemon.manager import Manager
     from swarmlet.manager.leadership import Leadership
 
 logger = logging.getLogger(__name__)
@@ -445,8 +446,6 @@ class Node:
             Protocol.SYNC: Framed(self._serve_sync),
         }
         if self.manager is not None:
-            from swarmlet.daemon.enrolment import ManagerEnrolment
-
             needs = self.manager.store, self._leadership, self.calls.open_leaders_ca, self.clock
             enrolment = ManagerEnrolment(*needs)
             authority = CertificateAuthorityService(enrolment)
@@ -464,9 +463,6 @@ class Node:
 
     def _make_manager(self) -> Manager:
         # Workers need nothing of them.
-        from swarmlet.daemon.imagepinning import ImagePinner
-        from swarmlet.daemon.manager import Manager
-
         self.pinner = ImagePinner(self._images, self._leadership)
         return Manager(
             state_dir=self._settings.state_dir,

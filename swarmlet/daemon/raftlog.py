@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
@@ -12,6 +13,11 @@ import trio
 from swarmlet.cluster.session import ManagerView
 from swarmlet.daemon.config import RAFT_FOLDER, SUPERSEDED_NOTE, remove_log
 from swarmlet.identity import Credentials, Role, Vault
+lazy from raft.disk import NO_SPACE_ERRNOS, DirectoryLocked
+lazy from raft.replica import Replica
+lazy from raft.scan import LogDamaged
+lazy from raft.walframes import WrongKey
+lazy from swarmlet.daemon.logkeys import keys_for_raft
 
 if TYPE_CHECKING:
     from swarmlet.daemon.manager import Manager
@@ -45,11 +51,6 @@ async def see_to_log(
     if not servers or servers.get(credentials.node) or vault.locked:
         return True
     # A worker loads nothing of Raft.
-    from raft.disk import NO_SPACE_ERRNOS, DirectoryLocked
-    from raft.scan import LogDamaged
-    from raft.walframes import WrongKey
-    from swarmlet.daemon.founding import make_log
-
     try:
         await make_log(vault, state_dir, credentials.cluster)
     except FileExistsError:
@@ -76,3 +77,14 @@ async def run_once_there_is_room(manager: Manager, see: Callable[[], Awaitable[b
         await trio.sleep(RETRY)
     manager.fault = ""
     await manager.run()
+
+
+async def make_log(vault: Vault, state_dir: Path, cluster: str) -> None:
+    """Make the empty log of a manager that joins *cluster*; the others fill it."""
+    keys, folder = keys_for_raft(vault), state_dir / RAFT_FOLDER
+    await trio.to_thread.run_sync(Replica.create, folder, keys, cluster_bytes(cluster))
+
+
+def cluster_bytes(cluster: str) -> bytes:
+    """The 16 bytes that a cluster's id is the text of."""
+    return base64.b32decode(cluster.upper() + "=" * (-len(cluster) % 8))

@@ -20,9 +20,10 @@ from swarmlet.api.cluster.recovery import read_state
 from swarmlet.api.raftstate import OtherManager, RaftPeer, RaftState, Survey
 from swarmlet.cluster.session import ManagerView
 from swarmlet.daemon.config import SUPERSEDED_NOTE
-from swarmlet.daemon.manager import Manager, cluster_bytes, new_epoch
+from swarmlet.daemon.manager import Manager, new_epoch
 from swarmlet.daemon.node import Node
 from swarmlet.daemon.quorum import raft_peers
+from swarmlet.daemon.raftlog import cluster_bytes
 from swarmlet.daemon.removal import removed_text
 from swarmlet.daemon.splitbrain import own_epoch
 from swarmlet.http.upstream import CALL_ROUND_TRIPS, Broken, fetch

@@ -31,9 +31,8 @@ The loop
     leadership.py runs the roles one after the other: each is a function from a View (the state, the
     observations, the time) to Decisions. It is level-triggered. Nothing depends on having seen an
     event, so a new leader, a restart and a lost message are one case: look, act, wait for another
-    view. A flood of changes is taken together (debounce.py). The tasks stay sorted from one view to
-    the next (taskindex.py), so what needs nothing is passed over (orchestrator.py) at no cost for
-    each.
+    view. A flood of changes is handled together (debounce.py), and the tasks stay indexed from one
+    view to the next (taskindex.py), so a slot that needs nothing costs nothing.
 
 What always holds
     - Only the leader writes, one change after the other under a lock, and every change carries its
@@ -44,15 +43,19 @@ What always holds
     - If many nodes vanish at once the leader doubts itself first, and moves nothing.
     - A node is told only what its own tasks need, secrets included.
 
-What a host has of its own, ports of programs and addresses of cards, nodes tell the leader
-(hostconflicts.py): tasks, networks and published ports keep out of it, or say what is in the way.
-
-What users change comes in through control.py (with networks.py, and secrets.py for secrets and
-configs), which refuses in words (errors.py); writer.py makes each change once, however often it is
-asked for. Long changes of the cluster's own record go in steps that wait for the nodes
-(clustersteps.py): gossip's keys (gossipkeys.py) and the root certificate (rootrotation.py).
-membership.py says which managers vote; levels.py what all of them know, amid an upgrade;
-forcenewcluster.py begins again after a lost quorum.
+The map
+    what users ask    control.py checks it, writer.py writes it once, errors.py says why not;
+                      kinds.py is the table of simple kinds (secrets, imagetags, attachments);
+                      networks, imagepins, autolock, lookup
+    orchestration     orchestrator slots jobs updater updateorder losthosts reaper autoscaling
+    scheduling        scheduler filters ranking constraints bindings stickynodes imageplatforms
+    allocation        allocator addresses ports subnets hostconflicts encryption
+    dispatch          dispatcher sessions assignments assignmentitems assignmentdiffs nodetasks
+                      draining imagecopies logretention
+    nodes             liveness downcheck membership (who votes in Raft) levels (upgrades)
+    cluster's record  clustersteps gossipkeys gossippreset rootrotation forcenewcluster
+    the loop          leadership view observations taskindex decisions changes clock debounce
+                      errorboundary
 
 Where we differ from swarmkit
     - Agents start what ends again by themselves, so a crash loop costs no traffic and no log.

@@ -28,6 +28,7 @@ from swarmlet.model import (
     Task,
     revision_id,
 )
+lazy from swarmlet.model.schedules import last_due, next_due
 
 #: Seconds without a node after which a task is taken to fit nowhere.
 PLACED_WITHIN = 30.0
@@ -45,8 +46,6 @@ def begin_due_run(
 
     *decided* has the tasks that this look adds to the present run.
     """
-    from swarmlet.model.schedules import last_due, next_due  # few clusters have such jobs
-
     decisions = Decisions()
     if schedule.suspended:
         return decisions

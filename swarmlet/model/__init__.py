@@ -2,12 +2,14 @@
 
 Pure, and nothing of ours below it: every other package may speak these words.
 
-    specs.py       what a user wrote, in Docker's vocabulary; the cluster never changes it
-    objects.py     what the managers agree on: a spec, and what was allocated and assigned for it
-    status.py      what is seen of a thing; in memory only
-    networkoptions.py        what is said of networks that are a part of a LAN
-    schedules.py   when jobs are due
-    validation.py  what a spec must be before it enters the store (networks: validation.py)
+    specs.py           what a user wrote, in Docker's vocabulary; the cluster never changes it
+    objects.py         what the managers agree on: a spec, and what was allocated and assigned
+    status.py          what nodes report of tasks; in memory only
+    validation.py      checks a spec before it enters the store
+    nodefacts.py       sanitizes what a node reports about itself
+    subnets.py networkoptions.py podnames.py    addresses, driver options and names on networks
+    localvolumes.py devices.py secretenv.py     what a task's containers are given
+    schedules.py identifiers.py                 cron schedules, and the ids of objects
 
 The records are stored and sent as they are (swarmlet.util.codec), so they live by two rules: a
 field is added at the end, with a default that means "as before", and is never removed, moved or

@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, tzinfo
 from functools import lru_cache
+lazy from zoneinfo import ZoneInfo
+
+lazy from cronsim import CronSim, CronSimError
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.model.specs import Schedule
@@ -34,8 +37,6 @@ def check_schedule(schedule: Schedule, path: str) -> None:
             f"{schedule.time_zone[:60]!r} is not known here; write for example Europe/Berlin, and "
             "see that the managers have the package tzdata",
         ) from None
-    from cronsim import CronSimError
-
     try:
         next_due(schedule, 0.0)
     except (CronSimError, StopIteration) as exc:
@@ -58,8 +59,6 @@ def last_due(schedule: Schedule, now: float) -> float:
 
 
 def _find(schedule: Schedule, start: float, *, backwards: bool) -> float:
-    from cronsim import CronSim
-
     at = datetime.fromtimestamp(int(start), _zone(schedule.time_zone))
     fields = NAMED.get(schedule.cron, schedule.cron).replace("?", "*")  # as in Kubernetes
     times = (found.timestamp() for found in CronSim(fields, at, reverse=backwards))
@@ -70,6 +69,4 @@ def _find(schedule: Schedule, start: float, *, backwards: bool) -> float:
 def _zone(name: str) -> tzinfo:
     if not name:
         return UTC
-    from zoneinfo import ZoneInfo
-
     return ZoneInfo(name)

@@ -45,6 +45,7 @@ from swarmlet.model.specs import (
 )
 from swarmlet.model.subnets import IPNetwork, gateway_fault
 from swarmlet.util.numerals import is_number
+lazy from swarmlet.model.schedules import check_schedule
 
 NAME_CHARACTERS_MAX = 63
 #: `web.monitoring.svc.cluster.local`: as much as DNS takes behind `tasks.`.
@@ -163,8 +164,6 @@ def check_service(spec: ServiceSpec) -> None:
     if spec.schedule is not None:
         if not spec.is_job:
             raise SpecError("schedule", "is for jobs; choose the mode replicated-job or global-job")
-        from swarmlet.model.schedules import check_schedule  # few services have one
-
         check_schedule(spec.schedule, "schedule")
     if spec.replace_after < 0:
         raise SpecError("replace_after", "must not be negative")

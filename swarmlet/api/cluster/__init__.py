@@ -1,14 +1,17 @@
 """Calls on what managers agree on: the swarm, its nodes, services, tasks, secrets and configs.
 
-One file a resource
-    membership.py  init, join, leave, unlock: loaded first, and on many workers alone
-    swarm.py      settings and tokens; gossip.py what gossip knows
-    nodes.py services.py tasks.py       as their names say; secrets.py secrets and configs
-    taskhistory.py    what is shown of tasks: each end, the next start, a node that is away
-    logs.py       what a service's tasks wrote: asked of every node that had one, merged by time
-                  (nodelogs.py asks, logmerge.py merges)
-    volumes.py    which volumes services count on, for a node that prunes its own
-    recovery.py   a manager's copy of the state, and the way out when most managers are lost
+The map (routes.py collects the routes)
+    membership.py       init, join, leave, unlock: loaded first, and on many workers alone
+    swarm.py            settings and join tokens; gossip.py shows what gossip knows
+    nodes.py networks.py services.py tasks.py   as their names say
+    resources.py        Docker's five calls for any named kind; secrets.py has secrets and configs
+    watch.py            waits until objects of some kinds change
+    taskhistory.py      the rows of `service ps`: earlier containers, and the next start
+    logs.py             a service's logs: nodelogs.py fetches them, logmerge.py merges them by time
+    volumes.py          the volumes of services, and the nodes that have them
+    dryrun.py mountchecks.py    what a change would be refused for
+    imagetags.py attachments.py containerlookup.py  what nodes ask of the leader
+    recovery.py         backup, restore, and recovery from a lost quorum
 
 What always holds
     - A handler looks in the view of the state (lookup.py finds what a user names) or asks Control

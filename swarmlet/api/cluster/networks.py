@@ -18,10 +18,10 @@ from swarmlet.api.convert.network import (
     write_network_service,
     write_status,
 )
-from swarmlet.api.host.networks import FILTERS
 from swarmlet.api.host.prunefilters import PRUNE_FILTERS, may_prune
 from swarmlet.api.http.call import Call
 from swarmlet.api.http.filters import (
+    NETWORK_FILTERS,
     Filters,
     matches_exactly,
     matches_labels,
@@ -51,7 +51,7 @@ async def list_networks(call: Call) -> Answer:
 
 
 def rows_of(view: View, query: Query) -> list[dict[str, Any]]:
-    filters = parse_filters(query, FILTERS)
+    filters = parse_filters(query, NETWORK_FILTERS)
     used = _used_networks(view) if "dangling" in filters else frozenset()
     networks = [n for n in _networks(view) if _matches(n, filters, used)]
     networks.sort(key=lambda network: network.spec.name)

@@ -64,6 +64,7 @@ from swarmlet.model import (
     UpdatePhase,
 )
 from swarmlet.model.localvolumes import is_replaced_when_lost
+lazy from swarmlet.images.credentials import decode_credentials_untrusted
 
 # A job that waits for its schedule. Docker has no such state.
 
@@ -326,8 +327,6 @@ def _registry_auth(call: Call) -> str:
         return ""
     if len(header) > REGISTRY_AUTH_CHARACTERS_MAX:
         raise ApiError(400, f"X-Registry-Auth: longer than {REGISTRY_AUTH_CHARACTERS_MAX}")
-    from swarmlet.images.credentials import decode_credentials_untrusted
-
     return header if decode_credentials_untrusted(header) is not None else ""
 
 

@@ -5,13 +5,13 @@ What for
     of the engine, for what is run by hand), acts, and writes the record that it got as JSON.
 
 One file for each thing that has a form in Docker's API
-    service.py      a service's spec, whose containers are containerspec.py
-    specspelling.py      the same in the words of the client that wrote it
-    swarm.py node.py network.py swarm.py task.py     the rest of what managers agree on
-    create.py       the body of `docker run`, with limits.py, mounts.py and containerspec.py
+    service.py      a service's spec, with containerspec.py and sidecars.py
+    swarm.py node.py network.py task.py     the rest of what managers agree on
+    create.py       the body of `docker run`, with limits.py, mounts.py, devices.py and vms.py
+    options.py      the options that services and `run` share
     containers.py   every container of this node, as `docker ps` and `docker inspect` show it
-    stats.py        what a container uses
-    localnetwork.py  networks of this host
+    images.py build.py commit.py disk.py stats.py localnetwork.py plugins.py    the rest of a host
+    specspelling.py hostconfigspelling.py   how a client spelled what it sent, to show it again
 
 What always holds
     - Fields are read by name with swarmlet/fields: in our own documents what was not taken is

@@ -2,8 +2,8 @@
 
 `docker push localhost:5000/shop:2` on one node, and every node of the swarm can run that.
 
-    server.py         who is served
-    server.py        from a request to its answer, in the protocol's words
+    server.py         checks the password, and answers the protocol's requests
+    mirror.py         a pull-through cache of outside registries
     repositories.py   what it asks of the daemon: what tags mean, and who has the blobs
 
 What is pushed stays on the node that it was pushed to, on its store's shelf (images/hosted.py);

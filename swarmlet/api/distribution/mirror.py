@@ -22,6 +22,7 @@ from swarmlet.images.peers import find_image
 from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.util.records import dataclass
+lazy from swarmlet.images.registry import check_registry, open_sources, resolve_by_first
 
 logger = logging.getLogger(__name__)
 
@@ -72,8 +73,6 @@ class Mirror:
 
     async def _fetch(self, reference: Reference) -> Descriptor:
         """Have the image here as its registry has it now, or else as a node has it."""
-        from swarmlet.images.registry import check_registry, open_sources, resolve_by_first
-
         check_registry(reference)
         try:
             async with open_sources(reference, self._store.registries) as sources:

@@ -3,7 +3,9 @@
 One file a resource
     system.py     what this daemon is and sees: ping, version, info, events
     images.py     this node's images: list, load, save, tag, remove
-    registries.py  pull, import and push
+    registries.py pull, import, push, search and manifests
+    build.py      builds, with buildkit.py for BuildKit's clients
+    netcheck.py   whether networks work, as seen from this node
     volumes.py    its named volumes
     networks.py   its own networks (bridge), in one list with the swarm's (overlay)
     disk.py       df, and prune: giving back what nothing needs, within prunefilters.py

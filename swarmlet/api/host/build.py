@@ -37,6 +37,13 @@ from swarmlet.http.exchange import (
     as_json,
     json_response,
 )
+lazy from swarmlet.api.convert.build import is_for_buildkit, read_build
+lazy from swarmlet.api.host.buildkit import build_by_kit
+lazy from swarmlet.build.outputs import send_files
+lazy from swarmlet.build.progress import Classic, write_event, write_failure
+lazy from swarmlet.build.subrequests import Answered
+lazy from swarmlet.build.usage import IDS, Pruning, kinds_of
+lazy from swarmlet.grpc.connection import Connection
 
 if TYPE_CHECKING:
     from swarmlet.build.buildkit.control import Control
@@ -53,20 +60,14 @@ LISTING_BYTES_MAX = 16 << 20
 
 
 async def build_for_docker(call: Call) -> Answer:
-    from swarmlet.api.convert.build import is_for_buildkit
-
     if not is_for_buildkit(call.request.query):
         return _build_classic(call)
     kit = _load_kit(call)
-    from swarmlet.api.host.buildkit import build_by_kit
-
     return await build_by_kit(call, kit)
 
 
 def _build_classic(call: Call) -> Answer:
     """`DOCKER_BUILDKIT=0 docker build`, docker-py, Ansible."""
-    from swarmlet.build.progress import Classic
-
     request = replace(read_docker_build(call), is_classic=True)
     classic = Classic(quiet=call.request.query.flag("q"))
 
@@ -94,10 +95,6 @@ def _build_classic(call: Call) -> Answer:
 
 async def build(call: Call) -> Answer:
     """`swarmlet build`. With `hold` the image stays until the client hangs up, for its outputs."""
-    from swarmlet.api.convert.build import read_build
-    from swarmlet.build.progress import write_event, write_failure
-    from swarmlet.build.subrequests import Answered
-
     head, rest = await _read_line(call)
     request = read_build(head, call.node.images.platform)
     request = replace(request, is_kept=call.request.query.flag("keep", default=True))
@@ -139,8 +136,6 @@ async def build(call: Call) -> Answer:
 
 async def send_output(call: Call) -> Answer:
     """The files of an image that was built, for `swarmlet build --output FOLDER`."""
-    from swarmlet.build.outputs import send_files
-
     image = call.node.images.resolve(call.request.query.text("image"))
 
     async def produce(send: Send) -> None:
@@ -193,8 +188,6 @@ async def open_grpc(call: Call) -> Answer:
     handle = partial(_kit(call).handle, partial(tell_built, call))
 
     async def run(raw: RawStream) -> None:
-        from swarmlet.grpc.connection import Connection
-
         await Connection(raw, is_client=False).serve(handle)
 
     return Upgraded(run, "", protocol="h2c")
@@ -219,8 +212,6 @@ def _load_kit(call: Call) -> Control:
 
 async def prune_builds(call: Call) -> Answer:
     """`docker builder prune`: what builds did, so that the next ones do it again."""
-    from swarmlet.build.usage import IDS, Pruning, kinds_of
-
     query, now = call.request.query, time.time()
     filters = dict(read_prune_filters(query, *PRUNE_FILTERS))
     moments = (*filters.pop("until", ()), *filters.pop("unused-for", ()))

@@ -11,6 +11,8 @@ from swarmlet.api.http.call import ENDED, Call
 from swarmlet.api.http.router import as_api_error
 from swarmlet.http.exchange import Send
 from swarmlet.util.waiting import leaf_of
+lazy from swarmlet.api.convert.build import from_query, read_build, read_logins
+lazy from swarmlet.build.errors import BuildError
 
 if TYPE_CHECKING:
     from swarmlet.build.request import BuildRequest
@@ -19,8 +21,6 @@ if TYPE_CHECKING:
 
 def read_docker_build(call: Call) -> BuildRequest:
     """Return what the query of `POST /build` asks for. Raises ApiError, SpecError."""
-    from swarmlet.api.convert.build import from_query, read_build, read_logins
-
     logins = read_logins(call.request.headers.get("x-registry-config", ""))
     known = {registry_host(address): login for address, login in logins.items()}
     return read_build(from_query(call.request.query, known), call.node.images.platform)
@@ -36,8 +36,6 @@ async def send_to_client(send: Send, data: bytes) -> None:
 
 def known_failure(exc: Exception, call: Call) -> Exception:
     """What the user is told: what is wrong with the build as it is, and a bug as one."""
-    from swarmlet.build.errors import BuildError
-
     if isinstance(cause := leaf_of(exc), ClientLeft):
         return BuildError(f"the build broke off: {cause}")
     return exc if isinstance(exc, BuildError) else as_api_error(exc, call.request)

@@ -29,6 +29,7 @@ from swarmlet.engine.errors import LocalError, NoSuch
 from swarmlet.http.exchange import Answer, ApiError, json_object_response, json_response
 from swarmlet.images.usage import ImageSummary
 from swarmlet.runtime.failures import RuntimeFailure
+lazy from swarmlet.build.usage import IDS, measure
 
 KINDS = ("container", "image", "volume", "build-cache")
 ACTIVE = ("running", "paused", "restarting")
@@ -107,8 +108,6 @@ async def _images(node: LocalNode) -> list[dict[str, Any]]:
 
 
 async def _steps(node: LocalNode) -> list[dict[str, Any]]:
-    from swarmlet.build.usage import IDS, measure
-
     return [
         {
             "ID": IDS[usage.kind],

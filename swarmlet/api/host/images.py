@@ -65,6 +65,9 @@ from swarmlet.images.reference import (
 from swarmlet.images.tags import REGISTRY_TIMEOUT
 from swarmlet.images.usage import ImageSummary, Removal
 from swarmlet.util.numerals import SHORT_ID
+lazy from swarmlet.images.credentials import Credentials
+lazy from swarmlet.images.lookup import look_up, platforms_of
+lazy from swarmlet.images.registry import Registry
 
 # The filters of `docker images`: which images are listed, and by which of their names.
 
@@ -289,8 +292,6 @@ async def inspect_image(call: Call) -> Answer:
     """
     store = call.node.images
     if call.request.query.flag("remote"):
-        from swarmlet.images.lookup import look_up
-
         auth = call.request.headers.get("x-registry-auth", "")
         reference = parse_reference(call.params["name"])
         platform = read_asked_platform(call) or store.platform
@@ -510,9 +511,6 @@ async def _save(
 async def check_login(call: Call) -> Answer:
     """`docker login`: whether a registry takes a user and a password. Nothing is kept here."""
     fields = Fields(await call.request.body.json())
-    from swarmlet.images.credentials import Credentials
-    from swarmlet.images.registry import Registry
-
     credentials = Credentials(
         fields.text("username"), fields.text("password"), fields.text("identitytoken")
     )
@@ -554,8 +552,6 @@ async def inspect_distribution(call: Call) -> Answer:
             return _write_distribution(images.resolve(reference.digest).target)
     auth = call.request.headers.get("x-registry-auth", "")
     target = await images.tags.resolve(reference, auth, insists=False)
-    from swarmlet.images.lookup import platforms_of
-
     platforms: tuple[Platform, ...] = ()
     with trio.move_on_after(REGISTRY_TIMEOUT), suppress(ImageError):  # then any node may have it
         platforms = await platforms_of(reference.at(target.digest), images.registries, auth)

@@ -24,6 +24,10 @@ from swarmlet.http.exchange import Answer, ApiError, json_response
 from swarmlet.model import NodeId
 from swarmlet.network.interfaces import advice_for_lost
 from swarmlet.util.waiting import Stopped, run_unless
+lazy from swarmlet.network.check.check import check, check_by_ipv6
+lazy from swarmlet.network.check.exposure import exposed, write_exposed
+lazy from swarmlet.network.check.local import lost_addresses
+lazy from swarmlet.network.check.probes import Fault, write_checked
 
 #: Seconds that a node has for its answer whatever gossip says, and between two looks at that.
 ANSWER_SECONDS, LOOK_SECONDS = 20.0, 1.0
@@ -60,10 +64,6 @@ def _of_node(look: Callable[[LocalNode, Mapping[str, str]], Awaitable[object]]) 
 
 
 async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
-    from swarmlet.network.check.check import check, check_by_ipv6  # rarely asked for
-    from swarmlet.network.check.local import lost_addresses
-    from swarmlet.network.check.probes import Fault, write_checked
-
     if asked["ipv6"]:
         try:
             address = IPv6Address(asked["ipv6"])
@@ -84,8 +84,6 @@ async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
 
 
 async def _expose(node: LocalNode, _: Mapping[str, str]) -> object:
-    from swarmlet.network.check.exposure import exposed, write_exposed
-
     return write_exposed(await exposed(node.engine.network, node.engine.table.records()))
 
 

@@ -39,6 +39,7 @@ from swarmlet.api.convert.network import (
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
 from swarmlet.api.http.call import Call, Handler, Route
 from swarmlet.api.http.filters import (
+    NETWORK_FILTERS,
     Filters,
     check_values,
     matches_exactly,
@@ -73,8 +74,8 @@ from swarmlet.model.subnets import length_of
 from swarmlet.network.interfaces import is_own
 from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.waiting import Turns
+lazy from swarmlet.api.cluster import networks as swarm
 
-FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
 VALUES = {"type": "builtin|custom"}
 #: The leader's time to send its networks; the list is also useful without them.
 LEADER_SECONDS = 5.0
@@ -89,10 +90,8 @@ _creating = Turns()
 
 async def list_networks(call: Call) -> Answer:
     if call.request.peer is not None:
-        from swarmlet.api.cluster import networks as swarm
-
         return await answer_as(call, Right.READ, swarm.list_networks)
-    filters = parse_filters(call.request.query, FILTERS)
+    filters = parse_filters(call.request.query, NETWORK_FILTERS)
     check_values(filters, VALUES)
     await _look_around(call.node)
     rows = [row for row in _local_rows(call.node) if _row_matches(row, filters, call.node)]
@@ -123,10 +122,8 @@ async def _rows_of_cluster(call: Call) -> list[dict[str, Any]]:
 def _known_rows(call: Call) -> list[dict[str, Any]]:
     """The swarm's networks without a leader: a manager knows all, a worker those that it is on."""
     if (view := call.node.own_view) is not None:
-        from swarmlet.api.cluster import networks as swarm
-
         return swarm.rows_of(view, call.request.query)
-    filters = parse_filters(call.request.query, FILTERS)
+    filters = parse_filters(call.request.query, NETWORK_FILTERS)
     assigned = call.node.engine.network.assignment.all(Kind.NETWORK, NetworkView)
     return [row for row in map(write_assigned, assigned) if _row_matches(row, filters, call.node)]
 
@@ -137,8 +134,6 @@ async def _ask_cluster(call: Call) -> list[dict[str, Any]] | None:
     if here.state is not LocalState.ACTIVE:
         return None if here.in_swarm else []
     if node.control is not None:
-        from swarmlet.api.cluster import networks as swarm
-
         return swarm.rows_of(call.view, call.request.query)
     _, _, query = call.request.target.partition("?")
     status, document = await look_at_leader(
@@ -188,8 +183,6 @@ async def inspect_network(call: Call) -> Answer:
         if scope == "local" or call.node.status.state is LocalState.INACTIVE:
             raise NotFound("network", name)
     if call.request.query.flag("brief") or call.request.peer is not None:
-        from swarmlet.api.cluster import networks as swarm
-
         return await answer_as(call, Right.READ, swarm.inspect_network)
     answer = await _inspect_in_swarm(call, name)
     tasks = any(TASK_ID in s.spec.annotations for s in call.node.supervisor.containers.values())
@@ -208,8 +201,6 @@ async def inspect_network(call: Call) -> Answer:
 
 async def _inspect_in_swarm(call: Call, name: str) -> Answer:
     """Return the leader's answer, or without one what this node was told of the network."""
-    from swarmlet.api.cluster import networks as swarm
-
     answer = await _answer_of_swarm(call, Right.READ, swarm.inspect_network)
     if not _is_unavailable(answer):
         return answer
@@ -307,8 +298,6 @@ async def create_network(call: Call) -> Answer:
 
 
 async def _create_in_swarm(call: Call) -> Answer:
-    from swarmlet.api.cluster import networks as swarm
-
     return await answer_as(call, Right.MANAGE, swarm.CREATE)
 
 
@@ -374,8 +363,6 @@ async def remove_network(call: Call) -> Answer:
         except NoSuch:
             if call.node.status.state is LocalState.INACTIVE:
                 raise NotFound("network", name) from None
-    from swarmlet.api.cluster import networks as swarm
-
     answer = await _answer_of_swarm(call, Right.MANAGE, swarm.REMOVE)
     # That a worker may not, or that none leads, is not the reason if there is no such network.
     if call.request.peer is None and _is_unavailable(answer):
@@ -420,8 +407,6 @@ def _is_among(reference: str, rows: Iterable[Mapping[str, Any]]) -> bool:
 async def prune_networks(call: Call) -> Answer:
     """Remove what no container, and of the swarm's what no service and task uses."""
     if call.request.peer is not None:
-        from swarmlet.api.cluster import networks as swarm
-
         return await answer_as(call, Right.MANAGE, swarm.PRUNE)
     filters = read_prune_filters(call.request.query)
     local = call.node.engine.networks
@@ -446,8 +431,6 @@ async def _prune_in_swarm(call: Call) -> tuple[list[str], str]:
     here = call.node.status
     if here.state is not LocalState.ACTIVE or here.role is not Role.MANAGER:
         return [], ""
-    from swarmlet.api.cluster import networks as swarm
-
     answer = await _answer_of_swarm(call, Right.MANAGE, swarm.PRUNE)
     assert not isinstance(answer, Upgraded)
     document = json.loads((await gathered(answer)).body)

@@ -26,7 +26,7 @@ from swarmlet.images.errors import (
     RegistryDenied,
     RegistryUnavailable,
 )
-from swarmlet.images.manifest import OCI_MANIFEST, Descriptor, describe
+from swarmlet.images.manifest import OCI_MANIFEST, describe
 from swarmlet.images.peers import complete_image
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import (
@@ -38,9 +38,16 @@ from swarmlet.images.reference import (
 )
 from swarmlet.images.store import ImageStore
 from swarmlet.util.numerals import SHORT_ID, is_number
+lazy from swarmlet.images import push
+lazy from swarmlet.images.credentials import decode_credentials_untrusted
+lazy from swarmlet.images.downloading import open_url
+lazy from swarmlet.images.lookup import search
+lazy from swarmlet.images.manifest import Descriptor, Platform
+lazy from swarmlet.images.manifestlists import Listed, push_list, read_images
+lazy from swarmlet.images.pull import pull
+lazy from swarmlet.images.registry import tags_of
 
 if TYPE_CHECKING:
-    from swarmlet.images.manifestlists import Listed
     from swarmlet.images.push import Departure
 
 
@@ -74,8 +81,6 @@ async def create_image(call: Call) -> Answer:
 def _open_source(call: Call, url: str) -> AbstractAsyncContextManager[AsyncGenerator[bytes]]:
     if url == "-":
         return aclosing(call.request.body.pieces())
-    from swarmlet.images.downloading import open_url
-
     return open_url(url if "://" in url else f"http://{url}")  # as Docker reads it
 
 
@@ -87,10 +92,6 @@ def _pull(call: Call) -> Answer:
     platform = read_asked_platform(call)
     reference = parse_reference(with_tag(name, tag))
     # Loaded when it is used: it brings TLS and much else with it.
-    from swarmlet.images.credentials import decode_credentials_untrusted
-    from swarmlet.images.pull import pull
-    from swarmlet.images.registry import tags_of
-
     store = call.node.images
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
     now = reference  # the one that is on its way
@@ -186,9 +187,6 @@ async def push_image(call: Call) -> Answer:
     if reference.digest:
         raise ApiError(400, "cannot push a digest reference; give the image a tag")
     all_tags = not tag and ":" not in name.rpartition("/")[2]
-    from swarmlet.images import push
-    from swarmlet.images.credentials import decode_credentials_untrusted
-
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
     departures, store = push.Departures(), call.node.images
 
@@ -242,9 +240,6 @@ def _policy(call: Call, name: Reference) -> RegistryPolicy:
 
 
 async def read_manifest(call: Call) -> Answer:
-    from swarmlet.images.credentials import decode_credentials_untrusted
-    from swarmlet.images.manifestlists import read_images
-
     name = parse_reference(call.params["name"])
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
     each = call.request.query.flag("each")
@@ -264,9 +259,6 @@ def _write(one: Listed) -> dict[str, Any]:
 
 async def push_manifests(call: Call) -> Answer:
     """Make a list of images that the registry has, and give it a name there."""
-    from swarmlet.images.credentials import decode_credentials_untrusted
-    from swarmlet.images.manifestlists import push_list
-
     name = parse_reference(call.params["name"])
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
     fields = Fields(await call.request.body.json())
@@ -278,9 +270,6 @@ async def push_manifests(call: Call) -> Answer:
 
 
 def _read(fields: Fields) -> Listed:
-    from swarmlet.images.manifest import Descriptor, Platform
-    from swarmlet.images.manifestlists import Listed
-
     name, data = parse_reference(fields.text("Ref")), fields.blob("Raw")
     target = fields.child("Descriptor") or Fields({}, fields.at("Descriptor"))
     on = target.child("platform")
@@ -319,9 +308,6 @@ async def search_images(call: Call) -> Answer:
     if not 1 <= limit <= SEARCH_MAX:
         raise ApiError(400, f"limit: {limit} is outside the range of [1, {SEARCH_MAX}]")
     # Loaded when it is used: it brings TLS and much else with it.
-    from swarmlet.images.credentials import decode_credentials_untrusted
-    from swarmlet.images.lookup import search
-
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
     found = await search(query.text("term"), limit, call.node.images.registries, credentials)
     least = max((int(text) for text in filters.get("stars", ()) if is_number(text)), default=0)

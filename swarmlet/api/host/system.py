@@ -50,6 +50,7 @@ from swarmlet.runtime import mounttable
 from swarmlet.runtime.mounttable import read_mountinfo
 from swarmlet.util.hostmemory import memory_bytes
 from swarmlet.util.waiting import wait_in_crowd
+lazy from swarmlet.api.cluster.swarm import cluster_summary
 
 #: The leader's time to send its counts for `info`, which must answer also without a leader.
 SUMMARY_SECONDS = 2.0
@@ -314,8 +315,6 @@ async def _summary(node: LocalNode) -> dict[str, Any]:
     """The leader's counts; this manager's own when that cannot be reached in time."""
     if node.control is None and (asked := await _ask_leader(node)) is not None:
         return asked
-    from swarmlet.api.cluster.swarm import cluster_summary  # with a swarm
-
     view = node.own_view
     return cluster_summary(view) if view is not None else {}
 

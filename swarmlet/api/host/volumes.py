@@ -45,6 +45,9 @@ from swarmlet.http.exchange import (
 )
 from swarmlet.runtime.diskusage import measure_trees
 from swarmlet.util.unusable import BadVolume
+lazy from swarmlet.api.http.forwarding import look_at_leader
+lazy from swarmlet.engine.files import archives
+lazy from swarmlet.engine.volumes.backup import send_backup
 
 FILTERS = ("dangling", "driver", "label", "name")
 #: The label by which Docker marks a volume that nobody has named.
@@ -144,8 +147,6 @@ async def remove_volume(call: Call) -> Answer:
 
 async def send_volume(call: Call) -> Answer:
     """Its files as a tar, as they were at one moment. `pause` allows a long pause for that."""
-    from swarmlet.engine.volumes.backup import send_backup  # loaded only for a copy
-
     if not call.request.query.flag("stale"):
         await _refuse_stale_copy(call.node, call.params["name"])
     name, engine = (await _find(call)).name, call.node.engine
@@ -177,8 +178,6 @@ async def _refuse_stale_copy(node: LocalNode, name: str) -> None:
     by_hand = (user for user in engine.volume_users.of(name) if user in engine.containers)
     if not node.status.in_swarm or any(by_hand):  # for those it is the real one
         return
-    from swarmlet.api.http.forwarding import look_at_leader  # with a swarm
-
     status, bindings = await look_at_leader(
         node, "/swarmlet/bindings", seconds=BINDINGS_SECONDS, bytes_max=NEEDED_BYTES_MAX
     )
@@ -205,8 +204,6 @@ async def receive_volume(call: Call) -> Answer:
 
 async def _receive_volume(call: Call) -> Response:
     """Make the volume of a tar. One that holds something is left alone."""
-    from swarmlet.engine.files import archives
-
     name, engine = call.params["name"], call.node.engine
     is_new = await trio.to_thread.run_sync(engine.volumes.find, name) is None
     if is_new:
@@ -245,8 +242,6 @@ async def _needed_by_services(node: LocalNode, volumes: Mapping[str, VolumeRecor
     """Return those of *volumes* that a service refers to. Raises ApiError if that is not known."""
     if not volumes or not node.status.in_swarm:
         return set()
-    from swarmlet.api.http.forwarding import look_at_leader  # with a swarm
-
     status, document = await look_at_leader(
         node, "/swarmlet/volumes", seconds=LEADER_SECONDS, bytes_max=NEEDED_BYTES_MAX
     )

@@ -17,6 +17,9 @@ from swarmlet.http.exchange import ApiError, Query
 
 Filters: TypeAlias = Mapping[str, tuple[str, ...]]
 
+#: The host's networks and the swarm's are listed by one call.
+NETWORK_FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
+
 VALUES_MAX = 1000
 #: Processor time for all expressions of one filter, while nobody else is served.
 PATTERNS_SECONDS_MAX = 1.0
