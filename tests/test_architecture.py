@@ -138,6 +138,12 @@ def test_pure_modules_import_nothing_that_acts() -> None:
     assert faults == []
 
 
+def test_records_have_one_decorator() -> None:
+    standard = re.compile(r"^from dataclasses import .*\bdataclass\b|^@dataclasses\.", re.MULTILINE)
+    ours = {name: text for name, text in OURS.items() if name.startswith("swarmlet/")}
+    assert [name for name, text in ours.items() if standard.search(text)] == []
+
+
 #: Folders that any machine has, and that files may speak of.
 EVERYWHERE = {"/app", "/data", "/home", "/opt", "/root", "/src", "/srv", "/tmp", "/usr", "/var"}
 #: Where this checkout is, and the folder of the machine's own that it is in.

@@ -76,7 +76,7 @@ class Host:
     files: HostFiles
     address: str  # the task's own, for /etc/hosts; "" without a network
     #: contents of the secrets and configs that the task has as files, by id
-    payloads: Mapping[str, bytes] = field(default_factory=dict, repr=False)
+    payloads: Mapping[str, bytes] = field(default=frozendict(), repr=False)
     host_gateway: str = ""  # the host's address for its containers
     host_devices: HostDevices = HostDevices()
     users_refused: str = ""  # why containers here cannot have users of their own; "" if they can

@@ -9,6 +9,10 @@ import time
 from contextlib import AbstractContextManager, suppress
 from itertools import islice
 
+lazy from rich.console import Console
+lazy from rich.live import Live
+lazy from rich.text import Text
+
 from swarmlet.cli.app import Failure
 from swarmlet.cli.convergence import (
     Convergence,
@@ -28,8 +32,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from typing import Any
-
-    from rich.live import Live
 
 
 #: The shortest pause between two looks, and all that there is with a leader that has no watch.
@@ -62,9 +64,6 @@ class Screen(AbstractContextManager["Screen"]):
 
     def __enter__(self) -> Screen:
         if not self._quiet and can_redraw():
-            from rich.console import Console
-            from rich.live import Live
-
             console = Console(highlight=False, markup=False)
             self._live = Live(console=console, auto_refresh=False)
             self._live.start()
@@ -92,8 +91,6 @@ class Screen(AbstractContextManager["Screen"]):
                 print(line, flush=True)
 
     def _redraw(self, live: Live, lines: list[Line]) -> None:
-        from rich.text import Text
-
         text = Text("\n", no_wrap=True, overflow="ellipsis").join(
             Text(str(line), style="red" if line.is_error else "") for line in lines
         )

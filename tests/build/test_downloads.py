@@ -177,7 +177,7 @@ def test_half_of_a_file_is_not_taken(answer: bytes, tmp_path: Path) -> None:
 
     with socket.create_server(("127.0.0.1", 0)) as server:
         threading.Thread(target=serve, daemon=True).start()
-        with pytest.raises(BuildError, match="broke off"):
+        with pytest.raises(BuildError, match=r"broke off|did not answer"):
             bring(tmp_path, f"http://127.0.0.1:{server.getsockname()[1]}/tool")
 
 

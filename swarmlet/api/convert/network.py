@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import field
 from hashlib import sha256
 from ipaddress import IPv6Network, ip_address, ip_network
 from pathlib import Path
@@ -160,10 +159,10 @@ class Ipam:
     subnet: str = ""
     gateway: str = ""
     ip_range: str = ""  # the part of the subnet that containers get addresses of
-    reserved: Mapping[str, str] = field(default_factory=dict)  # what has an address -> it
+    reserved: Mapping[str, str] = frozendict()  # what has an address -> it
     ipv6: Pool | None = None
     more: tuple[Subnet, ...] = ()  # after *subnet*, of its family
-    options: Mapping[str, str] = field(default_factory=dict)
+    options: Mapping[str, str] = frozendict()
     more_ipv6: tuple[Subnet, ...] = ()  # after *ipv6*
 
 

@@ -16,7 +16,7 @@ import tarfile
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from swarmlet.engine.errors import Invalid
 from swarmlet.engine.files.rootfs import HOST_OWNERS, READ_DIRECTORY, Owners
@@ -26,6 +26,7 @@ from swarmlet.files.trees import sorted_names
 from swarmlet.images.extract import OPAQUE_XATTRS, keeps_xattr
 from swarmlet.images.tarstream import DEPTH_MAX, PATH_BYTES_MAX
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
+from swarmlet.util.records import dataclass
 
 COPY_BYTES = 256 * 1024
 #: How long one archive waits in all for programs to give up their leases on files (fcntl(2)), as
