@@ -210,7 +210,7 @@ async def serve_blob(store: ImageStore, stream: FrameStream, request: BlobReques
     """
     try:
         if request.digest == store.leaving:
-            raise BlobNotFound(f"{request.digest} is being removed to make room")
+            raise BlobNotFound(f"{request.digest} is being removed to free space")
         async with store.open_blob(Digest(request.digest), offset=request.offset) as blob:
             assert blob.size is not None, "our own store knows the size of what it has"
             await stream.send(BlobAnswer(blob.size))

@@ -47,6 +47,7 @@ async def fresh_hosts(directory: Path, *images: str) -> AsyncIterator[tuple[Swar
 
 
 @pytest.mark.level5
+@pytest.mark.costly
 @needs_programs
 async def test_the_tutorial_and_the_example_sites(tmp_path: Path) -> None:
     sites = shutil.copytree(DOCS / "examples", tmp_path / "swarmlet/docs/examples")

@@ -1,4 +1,4 @@
-"""What is removed to make room on a full disk."""
+"""What is removed to free space on a full disk."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ def test_options_are_those_of_mount(options: dict[str, str], meant: FileSystem |
         ({"type": "none", "o": "bind", "device": "/srv/../etc"}, "not an absolute path"),
         ({"type": "none", "o": "bind,uid=5", "device": "/srv"}, "'uid=5' does not go with bind"),
         ({"type": "../x", "device": "x"}, "not a type of file system"),
-        ({**TMPFS, "size": "1g"}, "size: goes with a folder only"),
+        ({**TMPFS, "size": "1g"}, "size: goes with a directory only"),
         ({"size": "much"}, "'much' is not a size"),
     ],
 )

@@ -84,7 +84,7 @@ def read_options(options: Mapping[str, str]) -> FileSystem | None:
         if not value:
             raise BadVolume(f"volume option {name}: is missing, as type=none,o=bind,device=/path")
     if options.get("size"):
-        raise BadVolume("volume option size: goes with a folder only; a tmpfs has o=size=64m")
+        raise BadVolume("volume option size: goes with a directory only; a tmpfs has o=size=64m")
     if not _TYPE.match(type_):
         raise BadVolume(f"volume option type: {type_[:40]!r} is not a type of file system")
     if "\0" in device + words or "\n" in device + words:
