@@ -108,8 +108,8 @@ async def _clean(idle: _Idle) -> None:
             for one in await _get(site.first, f"/{kind}"):
                 await site.first.api("DELETE", f"/{kind}/{one['ID']}")
         for host in site.hosts if not await _get(site.first, "/tasks") else ():
-            for path in await _leftovers(host):
-                await host.api("DELETE", path)
+            for target in await _leftovers(host):
+                await host.api("DELETE", target)
         if await _state_of(site) == idle.state:
             return
         await trio.sleep(0.1)

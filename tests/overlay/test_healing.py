@@ -16,7 +16,7 @@ from overlay import NotConverged, netlink, netns, nftables, resources
 from overlay.monitor import Monitor, Told, messages
 from overlay.naming import Naming
 from overlay.netlink import RTM_NEWNEIGH
-from overlay.reconciler import ATTEMPT_PAUSES, NOTICE_SECONDS, Wish
+from overlay.reconciler import ATTEMPT_PAUSES, NOTICE_SECONDS, Request
 from overlay.topology import Topology, VirtualIp
 from tests.lab import eventually
 from tests.overlay.lab import (
@@ -174,7 +174,7 @@ async def test_damage_during_a_change_is_found_as_soon(
         await rest(host)
         forget = host.reconciler._forget
 
-        async def meddle(topology: Topology, wish: Wish) -> None:
+        async def meddle(topology: Topology, wish: Request) -> None:
             monkeypatch.undo()
             run_in(host.namespace, *damage.split())
             await forget(topology, wish)

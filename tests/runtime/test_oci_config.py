@@ -18,6 +18,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import cgroups
 from swarmlet.runtime import steps as common
 from swarmlet.runtime import syscalls as linux
+from swarmlet.runtime.failures import UsageError
 from swarmlet.runtime.oci import bundleplan, command, steps
 from swarmlet.runtime.oci.bundlechild import BundleChild
 from swarmlet.runtime.oci.command import process_of
@@ -454,5 +455,5 @@ def test_flags_are_runcs() -> None:
         (["--x"], "there is no option --x"),
         (["--bundle"], "--bundle needs a value"),
     ):
-        with pytest.raises(command.UsageError, match=said):
+        with pytest.raises(UsageError, match=said):
             command.parse(bad, flags)
