@@ -141,8 +141,10 @@ class Scene:
         def steps() -> Iterator[None]:
             """As the store does, it keeps no earlier state: the collector would go through all."""
             state = self.view.state
-            rng, holdings = self._rng, self._task_index.address_counts_in(state)
-            made = changes_of(state, decisions, term=1, now=NOW, rng=rng, holdings=holdings)
+            rng, address_counts = self._rng, self._task_index.address_counts_in(state)
+            made = changes_of(
+                state, decisions, term=1, now=NOW, rng=rng, address_counts=address_counts
+            )
             for change, _ in made:
                 state, _ = apply(state, change, index=state.index + 1, entry_term=1)
                 yield

@@ -80,7 +80,7 @@ def _as_assigned(config: ContainerConfig, task: TaskAssignment) -> ContainerConf
 def _sidecars_of(
     entry: LocalTask, task: TaskAssignment, find_network: Callable[[str], NetworkView | None]
 ) -> Iterator[TaskDetails]:
-    for sidecar in task.template.companions:
+    for sidecar in task.template.sidecars:
         part = entry.parts.get(sidecar.name)
         if part is None or part.config is None:
             continue

@@ -83,7 +83,7 @@ class ContainerFactory:
         if task is None or not task.keeps_volumes or entry.progress.phase is Phase.ENDED:
             return
         holders: list[tuple[TaskAssignment, LocalTask | LocalSidecar]] = [(task, entry)]
-        made = (one for one in task.template.companions if one.name in entry.parts)
+        made = (one for one in task.template.sidecars if one.name in entry.parts)
         holders += ((containers.part_of(task, one, "host"), entry.parts[one.name]) for one in made)
         for part, holder in holders:
             if replicavolumes.of_task_alone(part, holder.config):
@@ -186,7 +186,7 @@ class ContainerFactory:
         own = task.template.container
         is_checked = containers.healthcheck_of(own, image.config) or gate_of(own).is_closed
         is_due = task.endpoints and task.desired is Desired.RUNNING
-        if is_due and not (is_checked or task.template.companions):
+        if is_due and not (is_checked or task.template.sidecars):
             await self._network.announce(task.id)
 
     async def attach(self, task: TaskAssignment, host: containers.Host) -> str:

@@ -80,7 +80,7 @@ class Sidecars:
         if not self.have_begun(entry, entry.progress.attempt):
             await self.clear(entry)
         async with trio.open_nursery() as early:
-            for sidecar in (one for one in task.template.companions if one.init):
+            for sidecar in (one for one in task.template.sidecars if one.init):
                 if self._supervisor.state_of(entry.container) is None:
                     break  # a user has removed it: this goes on when it is made again
                 tell(f"starting {sidecar.name}")
@@ -138,7 +138,7 @@ class Sidecars:
 
     def expect(self, entry: LocalTask, task: TaskAssignment) -> None:
         """The task is not ready while one of its containers is yet to be started, or again."""
-        for one in task.template.companions:
+        for one in task.template.sidecars:
             states = self._of(entry, one.name)
             if states and states[-1].exit is not None:
                 is_due = _is_started_again(task, one, entry.exit_of(states[-1]))
@@ -154,7 +154,7 @@ class Sidecars:
         """
         async with trio.open_nursery() as nursery:
             async with trio.open_nursery() as awaited:
-                for sidecar in task.template.companions:
+                for sidecar in task.template.sidecars:
                     if not sidecar.is_awaited:
                         ends = sidecar in task.template.awaited
                         place = awaited if ends else nursery
@@ -172,7 +172,7 @@ class Sidecars:
 
     def failed(self, entry: LocalTask, task: TaskAssignment) -> ContainerState | None:
         """A container that the task waits for, at its start or its end, and that has failed."""
-        among = (c for c in task.template.companions if c.is_awaited or c in task.template.awaited)
+        among = (c for c in task.template.sidecars if c.is_awaited or c in task.template.awaited)
         found = (state for one in among for state in self._of(entry, one.name))
         return next((one for one in found if one.exit and not entry.exit_of(one).succeeded), None)
 
@@ -190,13 +190,13 @@ class Sidecars:
     async def end_dependent(self, entry: LocalTask, task: TaskAssignment) -> None:
         """Stop those that the kernel would kill when the task's own container ends."""
         if "pid" in task.template.shares:
-            await self._end(entry, [one for one in task.template.companions if not one.init])
+            await self._end(entry, [one for one in task.template.sidecars if not one.init])
 
-    async def _end(self, entry: LocalTask, companions: Sequence[Sidecar]) -> None:
-        if not companions:
+    async def _end(self, entry: LocalTask, sidecars: Sequence[Sidecar]) -> None:
+        if not sidecars:
             return
         async with trio.open_nursery() as nursery:
-            for one in companions:
+            for one in sidecars:
                 for state in self._of(entry, one.name):
                     if state.status.alive:
                         stop = partial(self._stop, one, state)
@@ -304,7 +304,7 @@ class Sidecars:
         is_made = states and states[-1].status is Status.CREATED
         if not is_made or part.partner != partner:
             filled = await self._factory.fill_in(task)
-            asked = next(c for c in filled.template.companions if c.name == sidecar.name)
+            asked = next(c for c in filled.template.sidecars if c.name == sidecar.name)
             view = containers.part_of(filled, asked, _users_of(own))
             image = await self._factory.image_of(view, lambda _: None)
             # Of one process with its other namespaces: so they have one owner, too.
@@ -393,7 +393,7 @@ def _users_of(state: ContainerState) -> containers.Users:
 def _sidecars_of(entry: LocalTask) -> tuple[Sidecar, ...]:
     task = entry.task or entry.gone
     assert task is not None, "an entry is made for a task"
-    return task.template.companions
+    return task.template.sidecars
 
 
 def _is_started_again(task: TaskAssignment, sidecar: Sidecar, ended: Exit) -> bool:

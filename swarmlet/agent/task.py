@@ -136,7 +136,7 @@ class LocalTask:
         A look starts its checks again, and labels are only read when a container is made.
         """
         runs = self.progress.phase is Phase.RUNNING
-        if not runs or task is None or self.task is None or task.template.companions:
+        if not runs or task is None or self.task is None or task.template.sidecars:
             return True
         return replace(self.task, service_labels=task.service_labels) != task
 

@@ -95,7 +95,7 @@ def part_of(task: TaskAssignment, sidecar: Sidecar, users: Users) -> TaskAssignm
         container=replace(sidecar.container, userns=users),
         limits=sidecar.limits,
         reservations=sidecar.reservations,
-        companions=(),
+        sidecars=(),
     )
     auth = login_for(sidecar.container.image, task.registry_auth, task.template.container.image)
     return replace(task, template=template, part=sidecar.name, registry_auth=auth)
@@ -289,7 +289,7 @@ def mounts_of(task: TaskAssignment, host: Host) -> tuple[runtime.Mount, ...]:
 
 def points_of(task: TaskAssignment) -> list[MountPoint]:
     """Return the mounts that the task's containers ask for. Raises UnusableTemplate."""
-    parts = [part_of(task, sidecar, "host") for sidecar in task.template.companions]
+    parts = [part_of(task, sidecar, "host") for sidecar in task.template.sidecars]
     return [point for part in (task, *parts) for point in _mount_points(part)]
 
 

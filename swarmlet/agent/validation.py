@@ -108,7 +108,7 @@ def check_template(template: TaskTemplate, labels: Mapping[str, str]) -> None:
     image = ImageConfig(architecture="", entrypoint=("command",))
     try:
         task = fill_in(task, Place("node", "node", "x86_64"))
-        for part in (task, *(part_of(task, c, "private") for c in task.template.companions)):
+        for part in (task, *(part_of(task, c, "private") for c in task.template.sidecars)):
             build(part, configure(part, image, host), ("/",), host)
     except SpecError as refused:
         raise _named(refused) from None

@@ -444,7 +444,7 @@ class TaskWatcher:
         waits: list[Callable[[], Awaitable[object]]] = [partial(entry.wait_news, rung)]
         if not self.sidecars.go_on(entry, task, entry.container):
             waits += [follow, check]
-        if task.template.companions:
+        if task.template.sidecars:
             waits.append(partial(self.sidecars.keep, entry, task))
         await wait_any(waits)
         return reason
@@ -812,7 +812,7 @@ class Worker:
         assert entry.image is not None
         image, container = entry.image, container_id(task.id, entry.progress.attempt)
         task = await self._factory.fill_in(task)
-        if task.keeps_volumes and (image.config.volumes or entry.data or task.template.companions):
+        if task.keeps_volumes and (image.config.volumes or entry.data or task.template.sidecars):
             for other in self._others_of_replica(task):  # before this one makes empty volumes
                 await self._factory.pass_volumes_to_replica(other)
 
@@ -836,7 +836,7 @@ class Worker:
         if entry.data and not await self._interruptible(entry, partial(self._await_volumes, entry)):
             return False
         self._reach(entry, TaskState.STARTING, "starting")
-        if task.template.companions:
+        if task.template.sidecars:
             tell = partial(self._reach, entry, TaskState.STARTING)
             begin = partial(self._sidecars.begin, entry, task, tell)
             if not await self._interruptible(entry, begin) or entry.progress.exit is not None:

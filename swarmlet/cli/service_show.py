@@ -286,7 +286,7 @@ def pretty_service(service: Mapping[str, Any], networks: Mapping[str, str]) -> l
     container = template["ContainerSpec"]
     ours = spec.get("Swarmlet") or {}
     placement, log = template.get("Placement") or {}, template.get("LogDriver") or {}
-    spread, companions = placement.get("Preferences") or (), ours.get("Containers") or ()
+    spread, sidecars = placement.get("Preferences") or (), ours.get("Containers") or ()
     ulimits = {
         one["Name"]: f"{one['Soft']}:{one['Hard']}" for one in container.get("Ulimits") or ()
     }
@@ -319,7 +319,7 @@ def pretty_service(service: Mapping[str, Any], networks: Mapping[str, str]) -> l
         ("Ulimits", _pairs(ulimits)),
         ("Health check", " ".join((container.get("Healthcheck") or {}).get("Test") or ())),
         ("Log driver", f"{log.get('Name', '')} {_pairs(log.get('Options'))}".strip()),
-        *(("Container", f"{one['Name']}: {one['ContainerSpec']['Image']}") for one in companions),
+        *(("Container", f"{one['Name']}: {one['ContainerSpec']['Image']}") for one in sidecars),
         ("Limits", _resources(template.get("Resources", {}).get("Limits"))),
         ("Reservations", _resources(template.get("Resources", {}).get("Reservations"))),
         ("Constraints", ", ".join(placement.get("Constraints", ()))),

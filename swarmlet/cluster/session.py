@@ -552,7 +552,7 @@ class TaskAssignment:
     node: NodeId = NodeId("")
     registry_auth: str = field(default="", repr=False)
     drained: bool = False  # no load balancer sends to it any more
-    part: str = ""  # the companion of which its node has made *template*; "": the task itself
+    part: str = ""  # the sidecar of which its node has made *template*; "": the task itself
     log_only: bool = False  # stopped, or of a job's earlier run: files and anonymous volumes go
     #: Whether its anonymous volumes belong to its replica, and so pass to the next task.
     keeps_volumes: bool = False
@@ -561,7 +561,7 @@ class TaskAssignment:
     def name(self) -> str:
         """Docker's name of the task: web.1.<id>, or of a global service web.<node>.<id>.
 
-        A companion's has its own name in it: web.1.proxy.<id>.
+        A sidecar's has its own name in it: web.1.proxy.<id>.
         """
         part = f".{self.part}" if self.part else ""
         return f"{self.service_name}.{self.slot or self.node}{part}.{self.id}"

@@ -158,7 +158,7 @@ class Daemon:
             pools=pools_of(settings.address_pools),
         )
         self.images.in_use = self.needed_images
-        self._belonging: MembershipController | None = None
+        self._membership: MembershipController | None = None
         self._nursery: trio.Nursery | None = None
         self._has_started = trio.Event()
 
@@ -245,8 +245,8 @@ class Daemon:
 
         async def stop_tasks() -> None:
             await self._has_started.wait()
-            if self._belonging is not None:
-                await self._belonging.halt()
+            if self._membership is not None:
+                await self._membership.halt()
             # Those of a node that is locked, and those that were made and never started.
             left = self.supervisor.containers.values()
             of_tasks = (one for one in left if one.id not in self.engine.table)
@@ -260,8 +260,8 @@ class Daemon:
 
     async def stop(self) -> None:
         """Before the cancellation: say goodbye where it helps."""
-        if self._belonging is not None:
-            await self._belonging.stop()
+        if self._membership is not None:
+            await self._membership.stop()
 
     async def _resume(self) -> None:
         if was_in_cluster(self.settings.state_dir):
@@ -269,11 +269,11 @@ class Daemon:
 
     async def _belong(self) -> MembershipController:
         """Load what a host needs in a cluster; in a thread, for that takes a while."""
-        if self._belonging is None:
+        if self._membership is None:
             await trio.to_thread.run_sync(import_module, "swarmlet.daemon.membership")
-        if self._belonging is None:
+        if self._membership is None:
             assert self._nursery is not None
-            self._belonging = MembershipController(
+            self._membership = MembershipController(
                 settings=self.settings,
                 boundary=self.boundary,
                 images=self.images,
@@ -285,7 +285,7 @@ class Daemon:
                 nursery=self._nursery,
                 begun=self._follow,
             )
-        return self._belonging
+        return self._membership
 
     def _follow(self, node: Node, gone: trio.Event) -> None:
         if node.manager is not None:
@@ -296,7 +296,7 @@ class Daemon:
 
     @property
     def node(self) -> Node | None:
-        return self._belonging.node if self._belonging is not None else None
+        return self._membership.node if self._membership is not None else None
 
     @property
     def status(self) -> LocalStatus:
@@ -309,22 +309,22 @@ class Daemon:
             cgroup_version=1 if self.supervisor.host.hybrid else 2,
             registry_fault=self.registry.fault,
         )
-        return self._belonging.status(of_host) if self._belonging is not None else of_host
+        return self._membership.status(of_host) if self._membership is not None else of_host
 
     @property
     def control(self) -> Control | None:
-        return self._belonging.control if self._belonging is not None else None
+        return self._membership.control if self._membership is not None else None
 
     @property
     def last_known(self) -> tuple[View, str] | None:
-        return self._belonging.last_known if self._belonging is not None else None
+        return self._membership.last_known if self._membership is not None else None
 
     @property
     def own_view(self) -> View | None:
         return self.node.manager.view if self.node is not None and self.node.manager else None
 
     async def catch_up(self) -> bool:
-        return self._belonging is not None and await self._belonging.catch_up()
+        return self._membership is not None and await self._membership.catch_up()
 
     @cached_property
     def builder(self) -> Builder:
@@ -387,13 +387,13 @@ class Daemon:
 
     @property
     def sharing(self) -> NodeSharing:
-        return self._belonging.sharing(self) if self._belonging is not None else NodeSharing()
+        return self._membership.sharing(self) if self._membership is not None else NodeSharing()
 
     @property
     def recovery(self) -> Recovery:
-        if self._belonging is None:
+        if self._membership is None:
             raise Unavailable(NOT_IN_SWARM)
-        return self._belonging.recovery
+        return self._membership.recovery
 
     # Into a cluster and out of it: membership.py.
 

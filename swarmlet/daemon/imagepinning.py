@@ -235,7 +235,7 @@ def _used_by(services: Iterable[Service]) -> _Used:
                 if digest:
                     times = found.setdefault((familiar(tagged), before), {})
                     times[digest] = max(at, times.get(digest, at))
-                at = service.created_at  # when a companion got its image is not stored
+                at = service.created_at  # when a sidecar got its image is not stored
     return found
 
 

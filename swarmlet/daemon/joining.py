@@ -65,7 +65,7 @@ logger = logging.getLogger(__name__)
 
 JOURNAL_KEY_PURPOSE = b"agent journal"
 #: Seconds for which managers that are busy or have no leader are asked again, and the least pause.
-JOIN_PATIENCE, JOIN_PAUSE = 40.0, 1.0
+JOIN_TIMEOUT, JOIN_PAUSE = 40.0, 1.0
 #: For an identity and a journal; a manager needs the first file of Raft's log as well.
 ROOM_KIB, MANAGERS_ROOM_KIB = 256, 5 * 1024
 
@@ -214,7 +214,7 @@ async def _enrol(
 
     With the same *key* it is the same node, also if an answer was lost. Another `join` is not.
     """
-    deadline, may_pass = trio.current_time() + JOIN_PATIENCE, False
+    deadline, may_pass = trio.current_time() + JOIN_TIMEOUT, False
     while True:
         failures: list[str] = []
         for address in managers:

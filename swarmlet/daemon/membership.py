@@ -75,7 +75,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 #: Seconds that init waits for its own vote and the first entries: for slow machines.
-FOUND_PATIENCE = 120.0
+FOUND_TIMEOUT = 120.0
 #: Seconds that join and a change of role wait for the first session; the node goes on trying.
 SESSION_TIMEOUT = 15.0
 #: Seconds for which a worker stays active without a session: its calls wait for the next leader.
@@ -85,7 +85,7 @@ VOTE_TIMEOUT = 15.0
 #: Seconds that a leaving node waits for the role that the swarm wants of it.
 ROLE_TIMEOUT = 15.0
 #: Seconds of these that a manager without a leader waits to hear that it was demoted.
-DEMOTION_PATIENCE = 5.0
+DEMOTION_TIMEOUT = 5.0
 #: What long lines add to a change of role. A leader hands over first, and all find the next one.
 ROLE_ROUND_TRIPS = 24
 #: Writes to the disk what a node begins with.
@@ -384,11 +384,11 @@ class MembershipController:
             self._refuse_second(what)
             try:
                 node = await self._begin(*await prepare())
-                with trio.move_on_after(FOUND_PATIENCE) as patience:
+                with trio.move_on_after(FOUND_TIMEOUT) as patience:
                     await node.agent.link.wait_connected()
                 if patience.cancelled_caught:
                     raise Unavailable(
-                        f"the cluster did not come up within {FOUND_PATIENCE:g} s: look at the "
+                        f"the cluster did not come up within {FOUND_TIMEOUT:g} s: look at the "
                         "log of the daemon"
                     )
                 await node.store_membership()
@@ -517,7 +517,7 @@ class MembershipController:
         with trio.move_on_after(ROLE_TIMEOUT + longer):
             while (node := self.node) is not None and node.manager is not None:
                 gone = self._node_gone
-                with trio.move_on_after(DEMOTION_PATIENCE + longer / 2):
+                with trio.move_on_after(DEMOTION_TIMEOUT + longer / 2):
                     await wait_any([partial(_hear_of_role, node), gone.wait])
                 if not gone.is_set() and not _is_changing_role(node):
                     return

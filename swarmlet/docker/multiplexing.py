@@ -180,7 +180,7 @@ class LogPlace:
 
 #: Of the details that name service, task and node of a line.
 PREFIX = "com.docker.swarm."
-#: In the details of a line: the companion that wrote it.
+#: In the details of a line: the sidecar that wrote it.
 CONTAINER = "swarmlet.container"
 #: The manager's warnings among the lines of a task, each with a place for its node.
 WAITING, NOT_WHOLE = "warning: waiting for the log on {}", "warning: the log on {} is not whole"
@@ -220,9 +220,9 @@ def read_unframed(pieces: Iterable[bytes]) -> Iterator[list[tuple[int, bytes]]]:
         yield [(STDOUT, rest)]
 
 
-def source_name(task: str, companion: str) -> str:
+def source_name(task: str, sidecar: str) -> str:
     """What `places` calls the log of one container of a task."""
-    return task[:SHORT_ID] + companion
+    return task[:SHORT_ID] + sidecar
 
 
 def write_places(seconds: Mapping[str, int]) -> str:

@@ -62,7 +62,7 @@ class Allocator:
     """One allocation after the other against *state*; what it gave it does not give again.
 
     *hosts* is what the nodes have told of addresses that their hosts use themselves. Without the
-    *holdings* of the state's tasks, those are counted here.
+    *address_counts* of the state's tasks, those are counted here.
     """
 
     def __init__(
@@ -70,10 +70,10 @@ class Allocator:
         state: ClusterState,
         rng: random.Random,
         hosts: Mapping[NodeId, HostView] | None = None,
-        holdings: AddressCounts | None = None,
+        address_counts: AddressCounts | None = None,
     ) -> None:
         self._state = state
-        self._counted = holdings
+        self._counted = address_counts
         self._rng = rng
         self._hosts = hosts or {}
         self._addresses: dict[NetworkId, set[str]] = {}
@@ -224,7 +224,7 @@ class Allocator:
             if task.service not in services
             or services[task.service].spec.offline is OfflinePolicy.MOVE
         )
-        holders = Counter(self._holdings_on(network).taken.get(network, ()))
+        holders = Counter(self._counts_on(network).taken.get(network, ()))
         holders.update(_stored(endpoint for _, endpoint in self._others.get(network, ())))
         holders.subtract(_stored(away))
         for address, count in holders.items():
@@ -289,7 +289,7 @@ class Allocator:
             },
         )
 
-    def _holdings_on(self, network: NetworkId) -> AddressCounts:
+    def _counts_on(self, network: NetworkId) -> AddressCounts:
         """Where they must be counted, it is for that network alone: `network inspect` asks so."""
         return self._counted or AddressCounts(self._tasks_on.get(network, ()))
 
@@ -339,13 +339,13 @@ class Allocator:
             if one.network == network.id
         ]
         others: list[tuple[float, Holder]] = [*self._others.get(network.id, ()), *virtual]
-        holdings = self._holdings_on(network.id)
+        address_counts = self._counts_on(network.id)
         taken = _set_aside(network).union(
-            holdings.taken.get(network.id, ()), _stored([one for _, one in others])
+            address_counts.taken.get(network.id, ()), _stored([one for _, one in others])
         )
         if network.spec.is_lan:
             taken.update(node.facts.address for node in self._state.nodes.values())
-        given = holdings.given.get(network.id, ())
+        given = address_counts.given.get(network.id, ())
         newest_at = max([0.0, *map(itemgetter(0), [*given, *others])])
         newest = [address for at, address in given if at == newest_at]
         newest += map(packed, _stored([one for at, one in others if at == newest_at]))
@@ -357,7 +357,7 @@ class Allocator:
 
     @cached_property
     def _macs(self) -> set[str]:
-        """Those that are taken, and not among the holdings."""
+        """Those that are taken, and not among the address_counts."""
         tasks = () if self._counted else self._state.tasks.values()
         others = {endpoint.mac for given in self._others.values() for _, endpoint in given}
         return others | {endpoint.mac for task in tasks for endpoint in task.endpoints}

@@ -94,7 +94,7 @@ def changes_of(
     now: float,
     rng: random.Random,
     attempt: Attempt = straight,
-    holdings: AddressCounts | None = None,
+    address_counts: AddressCounts | None = None,
 ) -> Iterator[Made]:
     """Yield the changes that carry out *decisions*, each with the tasks that got no address.
 
@@ -102,7 +102,7 @@ def changes_of(
     One that is too large or fails is made in halves, until a decision that cannot be carried out is
     alone.
     """
-    allocator = Allocator(state, rng, holdings=holdings)
+    allocator = Allocator(state, rng, address_counts=address_counts)
 
     def make(some: Sequence[Decision]) -> Made:
         draft = Draft(state)

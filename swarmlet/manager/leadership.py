@@ -61,7 +61,7 @@ RETRY = 0.2
 #: The same after a look that failed for another reason.
 FAILED_RETRY = 5.0
 #: Seconds for the nodes to tell a new leader what they have.
-REPORTS_PATIENCE = 10.0
+REPORTS_TIMEOUT = 10.0
 
 
 Role: TypeAlias = Callable[[View, Attempt, TaskIndex], Decisions | Steps[Decisions]]
@@ -144,7 +144,7 @@ class Leadership:
 
     async def _hear(self, is_awaited: Callable[[], bool]) -> None:
         """The patience is one for the whole term: a node may be up and never open a session."""
-        self._heard_by = min(self._heard_by, trio.current_time() + REPORTS_PATIENCE)
+        self._heard_by = min(self._heard_by, trio.current_time() + REPORTS_TIMEOUT)
         with trio.move_on_at(self._heard_by):
             while is_awaited():
                 await self.observations.wait_beyond(self.observations.changes)
@@ -247,7 +247,7 @@ class Leadership:
                 now=view.now,
                 rng=self.rng,
                 attempt=attempts,
-                holdings=self._task_index.address_counts_in(view.state),
+                address_counts=self._task_index.address_counts_in(view.state),
             ):
                 refused.update(without_address)
                 if change.puts or change.deletes:

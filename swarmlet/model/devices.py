@@ -72,7 +72,7 @@ def task_counts(template: TaskTemplate) -> dict[str, int]:
     """As own_counts(). Containers that end before the task's own starts borrow its devices."""
     in_turn = Counter(own_counts(template.container.devices))
     beside: Counter[str] = Counter()
-    for one in template.companions:
+    for one in template.sidecars:
         counts = Counter(own_counts(one.container.devices))
         if one.is_awaited:
             in_turn |= counts

@@ -24,7 +24,7 @@ def peak(task: TaskTemplate, resource: Literal["nano_cpus", "memory_bytes"]) -> 
     """The most at one time. One that ends first runs only beside the side cars before it."""
     lasting: int = getattr(task.reservations, resource)
     most = side_cars = 0
-    for one in task.companions:
+    for one in task.sidecars:
         amount: int = getattr(one.reservations, resource)
         if one.is_awaited:
             most = max(most, side_cars + amount)
@@ -307,20 +307,20 @@ class TaskTemplate:
     log_driver: LogDriver | None = None
     force_update: int = 0  # a counter: its change alone replaces every task
     drain: float = 0.0  # seconds for which open connections may end before the stop signal
-    companions: tuple[Sidecar, ...] = ()
-    shares: tuple[str, ...] = ()  # "ipc", "pid": what companions share with it besides networks
+    sidecars: tuple[Sidecar, ...] = ()
+    shares: tuple[str, ...] = ()  # "ipc", "pid": what sidecars share with it besides networks
 
     @property
     def containers(self) -> tuple[ContainerTemplate, ...]:
         """All of a task, its own first."""
-        return self.container, *(companion.container for companion in self.companions)
+        return self.container, *(sidecar.container for sidecar in self.sidecars)
 
     def changed_containers(
         self, change: Callable[[ContainerTemplate], ContainerTemplate]
     ) -> TaskTemplate:
         """With what *change* makes of each container."""
-        others = tuple(replace(one, container=change(one.container)) for one in self.companions)
-        return replace(self, container=change(self.container), companions=others)
+        others = tuple(replace(one, container=change(one.container)) for one in self.sidecars)
+        return replace(self, container=change(self.container), sidecars=others)
 
     @property
     def awaited(self) -> tuple[Sidecar, ...]:
@@ -328,9 +328,7 @@ class TaskTemplate:
         if self.restart.condition is RestartCondition.ANY or "pid" in self.shares:
             return ()  # with the own container's processes all others end
         return tuple(
-            one
-            for one in self.companions
-            if not one.init and one.restart is not RestartCondition.ANY
+            one for one in self.sidecars if not one.init and one.restart is not RestartCondition.ANY
         )
 
     @property
@@ -341,7 +339,7 @@ class TaskTemplate:
     @property
     def reserved(self) -> Resources:
         """What a task reserves on its node: the most that its containers need at one time."""
-        if not self.companions:
+        if not self.sidecars:
             return self.reservations
         return Resources(nano_cpus=peak(self, "nano_cpus"), memory_bytes=peak(self, "memory_bytes"))
 

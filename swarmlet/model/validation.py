@@ -206,23 +206,23 @@ def _check_task(task: TaskTemplate, path: str) -> None:
     if placement.max_replicas_per_node < 0:
         raise SpecError(f"{path}.placement.max_replicas", "must not be negative")
     _check_networks(task, path)
-    _check_companions(task)
+    _check_sidecars(task)
 
 
-def _check_companions(task: TaskTemplate) -> None:
+def _check_sidecars(task: TaskTemplate) -> None:
     taken: set[str] = set()
-    for position, companion in enumerate(task.companions):
+    for position, sidecar in enumerate(task.sidecars):
         here = f"containers[{position}]"
-        if not COMPANION.match(companion.name) or companion.name in taken:
+        if not COMPANION.match(sidecar.name) or sidecar.name in taken:
             raise SpecError(
                 f"{here}.name",
-                f"{companion.name!r}: each container beside the first needs a name of its own of "
+                f"{sidecar.name!r}: each container beside the first needs a name of its own of "
                 "small letters, digits and '-'",
             )
-        taken.add(companion.name)
-        _check_container(companion.container, here)
-        _check_resources(companion.limits, f"{here}.limits", limits=True)
-        _check_resources(companion.reservations, f"{here}.reservations", limits=False)
+        taken.add(sidecar.name)
+        _check_container(sidecar.container, here)
+        _check_resources(sidecar.limits, f"{here}.limits", limits=True)
+        _check_resources(sidecar.reservations, f"{here}.reservations", limits=False)
     for position, shared in enumerate(task.shares):
         if shared not in ("ipc", "pid"):
             raise SpecError(f"shares[{position}]", f"{shared!r} is neither ipc nor pid")

@@ -61,7 +61,7 @@ def container_names(services: Sequence[str]) -> dict[str, str]:
     return names
 
 
-def as_companion(name: str, task: Document, own: Document) -> Document:
+def as_sidecar(name: str, task: Document, own: Document) -> Document:
     """What would be a service itself, with *task* and its Spec.Swarmlet, as one of these."""
     resources = task.get("Resources") or {}
     return {
@@ -120,15 +120,15 @@ def tell_left_out(spot: Spot, partner: Spot, spec: Document) -> None:
         )
 
 
-def join(spec: Document, name: str, companion: Document, spot: Spot) -> None:
-    """Let the tasks of *spec* have the service *companion*, which the file has at *spot*, too."""
+def join(spec: Document, name: str, sidecar: Document, spot: Spot) -> None:
+    """Let the tasks of *spec* have the service *sidecar*, which the file has at *spot*, too."""
     for key in ("ports", "networks"):
         if spot.at(key):
             mode = spot.at("network_mode").text()
             spot.at(key).refuse(f"belongs to {mode}, whose network this is; write it there")
     own = spec.setdefault("Swarmlet", {})
-    written = as_companion(name, companion["TaskTemplate"], companion.get("Swarmlet") or {})
-    policy = companion["TaskTemplate"].get("RestartPolicy", {})
+    written = as_sidecar(name, sidecar["TaskTemplate"], sidecar.get("Swarmlet") or {})
+    policy = sidecar["TaskTemplate"].get("RestartPolicy", {})
     restart = policy.get("Condition", "on-failure" if written.get("Init") else "any")
     if policy.keys() - {"Condition"}:
         (spot.at("deploy", "restart_policy") or spot.at("restart")).remark(

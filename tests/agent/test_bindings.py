@@ -73,7 +73,7 @@ async def test_a_task_that_fails_early_counts_only_once_it_has_lasted(volumes, a
         assert report(replicas, 8, restarts_at=1) == report(replicas, 9, attempt=2) == [(1, 7)]
 
 
-async def test_a_companion_may_make_its_volume_after_the_task_has_begun(volumes, autojump_clock):
+async def test_a_sidecar_may_make_its_volume_after_the_task_has_begun(volumes, autojump_clock):
     (volumes.folder / "data-1").rmdir()
     async with daemon(volumes) as replicas:
         report(replicas, 5)

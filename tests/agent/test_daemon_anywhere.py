@@ -32,7 +32,7 @@ COMPANIONS = {
 }
 
 
-def some_companions(rng):
+def some_sidecars(rng):
     return tuple(
         Sidecar(name=name, container=rng.choice(KINDS), init=init, restart=restart)
         for name, (init, restart) in COMPANIONS.items()
@@ -74,10 +74,10 @@ async def taking_time(runtime, rng, codes):
 @pytest.mark.parametrize("seed", fresh("jobs across daemons", RUNS))
 async def test_each_container_of_a_job_runs_once(autojump_clock, host, seed):
     rng, runtime = random.Random(seed), host.runtime
-    companions = some_companions(rng)
-    ending = ["", *(one.name for one in companions if one.restart is NEVER)]
+    sidecars = some_sidecars(rng)
+    ending = ["", *(one.name for one in sidecars if one.restart is NEVER)]
     failing = rng.choice([None, None, *ending])
-    given = with_one(PLAIN, companions=companions, restart=RestartPolicy(condition=NEVER))
+    given = with_one(PLAIN, sidecars=sidecars, restart=RestartPolicy(condition=NEVER))
     async with taking_time(runtime, rng, {name: 3 if name == failing else 0 for name in ending}):
         for _ in range(12):
             await run_daemon(host, given, rng.uniform(0, 5))
@@ -103,9 +103,9 @@ def cut_power(runtime):
 @pytest.mark.parametrize("seed", [*CUT_WHILE_CLEARING, *fresh("jobs across power cuts", RUNS)])
 async def test_a_job_is_done_whole_despite_power_cuts(autojump_clock, host, seed):
     rng, runtime = random.Random(seed), host.runtime
-    companions = some_companions(rng)
-    codes = {"": 0} | {one.name: 0 for one in companions if one.restart is NEVER}
-    given = with_one(PLAIN, companions=companions, restart=RestartPolicy(condition=NEVER))
+    sidecars = some_sidecars(rng)
+    codes = {"": 0} | {one.name: 0 for one in sidecars if one.restart is NEVER}
+    given = with_one(PLAIN, sidecars=sidecars, restart=RestartPolicy(condition=NEVER))
     async with taking_time(runtime, rng, codes):
         for _ in range(4):
             await run_daemon(host, given, rng.uniform(0, 30))
@@ -121,9 +121,9 @@ async def test_a_job_is_done_whole_despite_power_cuts(autojump_clock, host, seed
 async def test_a_pod_comes_back_whole_and_leaves_nothing(autojump_clock, host, seed):
     rng, runtime = random.Random(seed), host.runtime
     host.is_connected = False
-    companions = some_companions(rng)
-    codes = {one.name: 0 for one in companions if one.restart is NEVER}
-    given = with_one(CHECKED, companions=companions, restart=RestartPolicy(delay=1))
+    sidecars = some_sidecars(rng)
+    codes = {one.name: 0 for one in sidecars if one.restart is NEVER}
+    given = with_one(CHECKED, sidecars=sidecars, restart=RestartPolicy(delay=1))
     async with taking_time(runtime, rng, codes):
         for _ in range(12):
             await run_daemon(host, given, rng.uniform(0, 15))
@@ -134,7 +134,7 @@ async def test_a_pod_comes_back_whole_and_leaves_nothing(autojump_clock, host, s
                 runtime.end(rng.choice(list(runtime.containers)), code=1)
         await run_daemon(host, given, 400)
         assert host.told[VICTIM][-1].ready
-        assert running(runtime) == ["", *(one.name for one in companions if one.restart is ALWAYS)]
+        assert running(runtime) == ["", *(one.name for one in sidecars if one.restart is ALWAYS)]
         for seconds in rng.random(), 2 * rng.random(), 30:
             await run_daemon(host, shut_down(given), seconds)
         assert (running(runtime), host.told[VICTIM][-1].state) == ([], TaskState.SHUTDOWN)

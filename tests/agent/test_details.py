@@ -49,9 +49,9 @@ def test_a_task_keeps_its_name_while_it_stops_after_its_service_was_removed() ->
     assert [one.name for one in containers_of(entry, lambda _: None)] == names
 
 
-def test_an_older_container_of_a_companion_has_its_image() -> None:
+def test_an_older_container_of_a_sidecar_has_its_image() -> None:
     side = Sidecar(name="side", container=ContainerTemplate(image="proxy"))
-    task = replace(TASK, template=replace(TASK.template, companions=(side,)))
+    task = replace(TASK, template=replace(TASK.template, sidecars=(side,)))
     made = [sidecar_id(f"{TASK.id}.0", "side", life) for life in range(2)]
     config = ContainerConfig(image="")
     entry = LocalTask(

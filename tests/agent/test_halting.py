@@ -33,11 +33,11 @@ async def halt_under(host, given, seconds=1):
 
 
 @pytest.mark.parametrize("condition", RestartCondition)
-@pytest.mark.parametrize("is_companion", [False, True])
+@pytest.mark.parametrize("is_sidecar", [False, True])
 async def test_a_task_neither_completes_nor_fails_by_it(
-    autojump_clock, host, condition, is_companion
+    autojump_clock, host, condition, is_sidecar
 ):
-    given = with_one(PLAIN, is_companion, restart=RestartPolicy(condition=condition, delay=3600))
+    given = with_one(PLAIN, is_sidecar, restart=RestartPolicy(condition=condition, delay=3600))
     await halt_under(host, given)
     seen = host.told[VICTIM][-1]
     assert (seen.state, seen.ready, seen.exit_code) == (TaskState.RUNNING, False, None)
@@ -54,14 +54,14 @@ async def test_hooks_run_and_side_cars_end_last(autojump_clock, host, monkeypatc
     host.runtime.enter = AsyncMock(side_effect=lambda *_: Session())
     proxy = Sidecar(name="proxy", container=replace(PLAIN, stop_grace=7), init=True)
     own = replace(PLAIN, stop_grace=60, pre_stop=(Hook(command=("leave",)),))
-    await halt_under(host, with_one(own, companions=(proxy,)))
+    await halt_under(host, with_one(own, sidecars=(proxy,)))
     assert signals == [(1, 60), (61, 7)]
     assert host.runtime.enter.call_count == 1
 
 
 async def test_a_migration_that_was_stopped_is_not_done(autojump_clock, host):
     first = Sidecar(name="migrate", container=PLAIN, init=True, restart=RestartCondition.NONE)
-    given = with_one(PLAIN, companions=(first,), restart=NEVER)
+    given = with_one(PLAIN, sidecars=(first,), restart=NEVER)
     await halt_under(host, given)
     host.runtime.end(FIRST, code=137)  # it never began
     await run_daemon(host, given)

@@ -21,12 +21,12 @@ from tests.agent.test_next_daemon import FIRST, PLAIN, run_daemon, shut_down, st
 from tests.agent.test_sidecars import MIGRATE, PROXY, SECOND
 from tests.agent.test_worker_faults import VICTIM
 
-JOB = with_one(PLAIN, companions=(MIGRATE,), restart=RestartPolicy(condition=RestartCondition.NONE))
+JOB = with_one(PLAIN, sidecars=(MIGRATE,), restart=RestartPolicy(condition=RestartCondition.NONE))
 
 
 async def test_the_next_daemon_goes_on_in_the_hosts_network(autojump_clock, host):
     networks = (NetworkAttachment(target=HOST_NETWORK),)
-    given = with_one(PLAIN, companions=(MIGRATE, SECOND), networks=networks)
+    given = with_one(PLAIN, sidecars=(MIGRATE, SECOND), networks=networks)
     await run_daemon(host, given)
     host.runtime.end(host.runtime.starts[0], code=0)
     await run_daemon(host, given)
@@ -55,7 +55,7 @@ async def test_a_container_that_went_with_its_zygote_is_made_again(autojump_cloc
 
 
 async def test_a_container_that_is_removed_before_its_start_is_made_again(autojump_clock, host):
-    async with host.daemon(with_one(PLAIN, companions=(MIGRATE, PROXY))):
+    async with host.daemon(with_one(PLAIN, sidecars=(MIGRATE, PROXY))):
         await trio.sleep(1)
         await host.runtime.remove(FIRST, force=True)
         host.runtime.end(host.runtime.starts[0], code=0)
@@ -99,12 +99,12 @@ async def test_one_that_heeds_its_signal_while_no_daemon_runs_has_not_failed(
 
 @pytest.mark.parametrize("seconds", [1, 200], ids=["in the pause", "in the next attempt"])
 @pytest.mark.parametrize("init", [True, False])
-async def test_failures_of_companions_are_listed_and_counted_across_daemons(
+async def test_failures_of_sidecars_are_listed_and_counted_across_daemons(
     autojump_clock, host, seconds, init
 ):
     host.is_connected = False
     restart = RestartPolicy(condition=RestartCondition.ON_FAILURE, delay=20, max_attempts=2)
-    given = with_one(PLAIN, companions=(replace(MIGRATE, init=init),), restart=restart)
+    given = with_one(PLAIN, sidecars=(replace(MIGRATE, init=init),), restart=restart)
     for code in 3, 4, 5:
         async with host.daemon(given):
             await trio.sleep(200)
@@ -127,7 +127,7 @@ async def test_a_container_that_never_ran_is_not_lost_with_its_host(autojump_clo
 
 
 async def test_a_failure_is_not_counted_again_for_an_attempt_that_never_began(autojump_clock, host):
-    create, given = host.runtime.create, with_one(PLAIN, companions=(MIGRATE,))
+    create, given = host.runtime.create, with_one(PLAIN, sidecars=(MIGRATE,))
 
     async def create_unanswered(*asked, **named):
         await create(*asked, **named)
@@ -147,7 +147,7 @@ async def test_a_failure_is_not_counted_again_for_an_attempt_that_never_began(au
 async def test_an_attempt_that_a_power_cut_has_ended_does_not_go_on_later(autojump_clock, host):
     upload = replace(MIGRATE, name="upload", init=False)
     never = RestartPolicy(condition=RestartCondition.NONE)
-    given = with_one(PLAIN, companions=(MIGRATE, upload), restart=never)
+    given = with_one(PLAIN, sidecars=(MIGRATE, upload), restart=never)
     for number in range(2):
         await run_daemon(host, given)
         host.runtime.end(host.runtime.starts[number], code=0)

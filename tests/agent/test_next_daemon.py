@@ -29,12 +29,12 @@ from tests.doubles import Session
 
 ((KEY, TASK),) = assigned(VICTIM).records.items()
 CHECKED, PLAIN = TASK.template.container, ContainerTemplate(image="web:1")
-either_container = pytest.mark.parametrize("is_companion", [False, True])
+either_container = pytest.mark.parametrize("is_sidecar", [False, True])
 
 
-def with_one(container: ContainerTemplate, is_companion: bool = False, **more: Any) -> Assignment:
-    if is_companion:
-        container, more["companions"] = PLAIN, (Sidecar(name="side", container=container),)
+def with_one(container: ContainerTemplate, is_sidecar: bool = False, **more: Any) -> Assignment:
+    if is_sidecar:
+        container, more["sidecars"] = PLAIN, (Sidecar(name="side", container=container),)
     template = replace(TASK.template, container=container, **more)
     return Assignment(records={KEY: replace(TASK, template=template)})
 
@@ -45,12 +45,12 @@ async def run_daemon(host: Host, assignment: Assignment, seconds: float = 1) -> 
 
 
 @either_container
-async def test_a_start_that_was_cut_off_spares_no_check(autojump_clock, host, is_companion):
-    start, given = host.runtime.start, with_one(CHECKED, is_companion)
+async def test_a_start_that_was_cut_off_spares_no_check(autojump_clock, host, is_sidecar):
+    start, given = host.runtime.start, with_one(CHECKED, is_sidecar)
 
     async def start_unanswered(container):
         await start(container)
-        if ("side" in container) == is_companion:
+        if ("side" in container) == is_sidecar:
             await trio.sleep_forever()
 
     host.runtime.start = start_unanswered
@@ -62,7 +62,7 @@ async def test_a_start_that_was_cut_off_spares_no_check(autojump_clock, host, is
 
 
 @either_container
-async def test_a_hook_is_run_until_it_has_ended_once(autojump_clock, host, is_companion):
+async def test_a_hook_is_run_until_it_has_ended_once(autojump_clock, host, is_sidecar):
     ends = []
 
     async def enter(container, process):
@@ -71,14 +71,14 @@ async def test_a_hook_is_run_until_it_has_ended_once(autojump_clock, host, is_co
         return Session()
 
     host.runtime.enter = enter
-    given = with_one(replace(PLAIN, post_start=(Hook(command=("fill",)),)), is_companion)
+    given = with_one(replace(PLAIN, post_start=(Hook(command=("fill",)),)), is_sidecar)
     for seconds in 1, 6, 6:
         await run_daemon(host, given, seconds)
         assert host.told[VICTIM][-1].ready == bool(ends)
     assert ends == [("fill",)]
 
 
-async def test_a_task_is_not_ready_while_a_companion_waits_for_its_image(autojump_clock, host):
+async def test_a_task_is_not_ready_while_a_sidecar_waits_for_its_image(autojump_clock, host):
     ensure = host.images.ensure
 
     async def fetch(image, *more, **named):
@@ -180,13 +180,13 @@ async def test_a_container_that_was_stopped_for_a_fault_has_failed_whatever_its_
 
 @either_container
 async def test_a_job_that_was_stopped_as_unhealthy_is_not_complete(
-    autojump_clock, host, is_companion
+    autojump_clock, host, is_sidecar
 ):
     fail_checks(host)
     never = RestartCondition.NONE
-    side = (Sidecar(name="side", container=CHECKED, restart=never),) if is_companion else ()
+    side = (Sidecar(name="side", container=CHECKED, restart=never),) if is_sidecar else ()
     given = with_one(
-        PLAIN if side else CHECKED, restart=RestartPolicy(condition=never), companions=side
+        PLAIN if side else CHECKED, restart=RestartPolicy(condition=never), sidecars=side
     )
     async with host.daemon(given):
         await trio.sleep(60)
@@ -196,17 +196,17 @@ async def test_a_job_that_was_stopped_as_unhealthy_is_not_complete(
     assert (seen.state, "unhealthy" in seen.error) == (TaskState.FAILED, True)
 
 
-async def test_an_unhealthy_companion_is_started_again_whatever_its_exit_code(autojump_clock, host):
+async def test_an_unhealthy_sidecar_is_started_again_whatever_its_exit_code(autojump_clock, host):
     fail_checks(host)
     side = Sidecar(name="side", container=CHECKED, restart=RestartCondition.ON_FAILURE)
-    await run_daemon(host, with_one(PLAIN, companions=(side,)), 60)
+    await run_daemon(host, with_one(PLAIN, sidecars=(side,)), 60)
     assert host.runtime.starts[-1].endswith("side.1")
 
 
-async def test_a_job_whose_companion_fails_while_no_daemon_runs_has_failed(autojump_clock, host):
+async def test_a_job_whose_sidecar_fails_while_no_daemon_runs_has_failed(autojump_clock, host):
     never = RestartCondition.NONE
     side = Sidecar(name="side", container=PLAIN, restart=never)
-    given = with_one(PLAIN, restart=RestartPolicy(condition=never), companions=(side,))
+    given = with_one(PLAIN, restart=RestartPolicy(condition=never), sidecars=(side,))
     await run_daemon(host, given)
     for container in host.runtime.starts:
         host.runtime.end(container, code=3 if "side" in container else 0)
@@ -243,11 +243,11 @@ async def test_a_stop_that_ends_while_no_daemon_runs_is_not_a_failure(
 
 @either_container
 async def test_an_unhealthy_container_that_has_its_signal_does_not_come_back(
-    autojump_clock, host, monkeypatch, is_companion
+    autojump_clock, host, monkeypatch, is_sidecar
 ):
     signals, enter = stop_slowly(host, monkeypatch), host.runtime.enter
     fail_checks(host)
-    given = with_one(replace(CHECKED, stop_grace=60), is_companion)
+    given = with_one(replace(CHECKED, stop_grace=60), is_sidecar)
     await run_daemon(host, given, 30)
     host.runtime.enter = enter
     await run_daemon(host, given, 35)
@@ -272,7 +272,7 @@ async def test_restarts_are_counted_across_daemons(autojump_clock, host, by_hand
     assert {end.by_hand for end in host.told[VICTIM][-1].ends} == {by_hand}
 
 
-async def test_a_companion_that_is_slow_to_stop_does_not_hold_up_a_daemons_start(
+async def test_a_sidecar_that_is_slow_to_stop_does_not_hold_up_a_daemons_start(
     autojump_clock, host, monkeypatch
 ):
     signals = stop_slowly(host, monkeypatch)
@@ -302,7 +302,7 @@ async def test_an_init_container_is_not_begun_again(autojump_clock, host, code):
         Sidecar(name=name, container=PLAIN, init=True, restart=restart)
         for name, restart in [("proxy", RestartCondition.ANY), ("migrate", RestartCondition.NONE)]
     ]
-    given = with_one(PLAIN, companions=tuple(first), restart=ON_FAILURE)
+    given = with_one(PLAIN, sidecars=tuple(first), restart=ON_FAILURE)
     await run_daemon(host, given)
     await run_daemon(host, given)
     _, migration = host.runtime.starts
@@ -330,7 +330,7 @@ async def test_a_task_that_an_unfinished_leave_has_signalled_is_started_again(
 
 @either_container
 async def test_a_container_that_ends_during_its_hook_is_never_ready(
-    autojump_clock, host, is_companion
+    autojump_clock, host, is_sidecar
 ):
     async def enter(container, process):
         host.runtime.end(container, code=1)
@@ -339,7 +339,7 @@ async def test_a_container_that_ends_during_its_hook_is_never_ready(
         return session
 
     host.runtime.enter = enter
-    given = with_one(replace(PLAIN, post_start=(Hook(command=("fill",)),)), is_companion)
+    given = with_one(replace(PLAIN, post_start=(Hook(command=("fill",)),)), is_sidecar)
     await run_daemon(host, given, 7)
     assert any(container.endswith(".1") for container in host.runtime.starts)
     assert not any(seen.ready for seen in host.told[VICTIM])

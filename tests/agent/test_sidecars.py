@@ -42,12 +42,12 @@ async def test_nothing_follows_before_its_start_check_has_passed(autojump_clock,
     fail_checks(host)
     check = Healthcheck(test=("CMD", "true"), interval=5, timeout=5, retries=2)
     proxy = replace(PROXY, container=replace(PLAIN, start_check=check))
-    await run_daemon(host, with_one(PLAIN, companions=(proxy, MIGRATE)), 60)
+    await run_daemon(host, with_one(PLAIN, sidecars=(proxy, MIGRATE)), 60)
     assert [*map(sidecar_of, host.runtime.starts)] == ["proxy", "proxy", "migrate"]
 
 
 async def test_it_is_started_again_while_an_init_container_runs(autojump_clock, host):
-    async with host.daemon(with_one(PLAIN, companions=(PROXY, MIGRATE))):
+    async with host.daemon(with_one(PLAIN, sidecars=(PROXY, MIGRATE))):
         await trio.sleep(1)
         host.runtime.end(host.runtime.starts[0], code=1)
         await trio.sleep(10)
@@ -56,7 +56,7 @@ async def test_it_is_started_again_while_an_init_container_runs(autojump_clock, 
 
 async def test_it_is_stopped_last(autojump_clock, host, monkeypatch):
     stop_slowly(host, monkeypatch)
-    given = with_one(PLAIN, companions=(PROXY, Sidecar(name="second", container=PLAIN)))
+    given = with_one(PLAIN, sidecars=(PROXY, Sidecar(name="second", container=PLAIN)))
     await run_daemon(host, given)
     await run_daemon(host, shut_down(given), 2.5 * PLAIN.stop_grace)
     assert running(host.runtime) == ["proxy"]
@@ -72,7 +72,7 @@ async def test_one_that_has_ended_before_its_first_check_keeps_no_task_out(autoj
 
     host.runtime.start = start_and_end
     short = replace(MIGRATE, init=False, container=replace(PLAIN, ready_check=CHECKED.healthcheck))
-    await run_daemon(host, with_one(PLAIN, companions=(short,)))
+    await run_daemon(host, with_one(PLAIN, sidecars=(short,)))
     assert host.told[VICTIM][-1].ready
 
 
@@ -95,7 +95,7 @@ async def test_the_end_of_a_jobs_first_container_disturbs_no_other(autojump_cloc
     host.runtime.create, host.runtime.enter = create_beside, enter
     hooked = replace(PLAIN, post_start=(Hook(command=("fill",)),))
     second = replace(MIGRATE, init=False, container=hooked)
-    async with host.daemon(with_one(PLAIN, companions=(second,), restart=ON_FAILURE)):
+    async with host.daemon(with_one(PLAIN, sidecars=(second,), restart=ON_FAILURE)):
         await trio.sleep(seconds)
         host.runtime.end(FIRST, code=0)
         await trio.sleep(10)
@@ -109,7 +109,7 @@ SECOND = Sidecar(name="second", container=PLAIN)
 
 
 @pytest.mark.parametrize(
-    ("companions", "shares", "order"),
+    ("sidecars", "shares", "order"),
     [
         ((PROXY, replace(PROXY, name="vault"), MIGRATE), (), ["migrate", "vault", "proxy"]),
         ((PROXY, SECOND), (), ["", "second", "proxy"]),
@@ -117,10 +117,10 @@ SECOND = Sidecar(name="second", container=PLAIN)
     ],
 )
 async def test_a_task_has_ended_when_each_container_has_had_its_turn(
-    autojump_clock, host, monkeypatch, companions, shares, order
+    autojump_clock, host, monkeypatch, sidecars, shares, order
 ):
     stop_slowly(host, monkeypatch)
-    given = with_one(PLAIN, companions=companions, shares=shares)
+    given = with_one(PLAIN, sidecars=sidecars, shares=shares)
     async with host.daemon(given) as worker:
         await trio.sleep(1)
         worker.assign(shut_down(given))
@@ -135,7 +135,7 @@ async def test_a_task_has_ended_when_each_container_has_had_its_turn(
 async def test_a_node_that_leaves_waits_for_it(autojump_clock, host, monkeypatch):
     stop_slowly(host, monkeypatch)
     slow = replace(PROXY, container=replace(PLAIN, stop_grace=300))
-    async with host.daemon(with_one(PLAIN, companions=(slow,))) as worker:
+    async with host.daemon(with_one(PLAIN, sidecars=(slow,))) as worker:
         await trio.sleep(1)
         await worker.stop_all()
     assert not host.runtime.containers
@@ -151,14 +151,14 @@ async def test_one_that_cannot_be_executed_says_why_and_does_not_pile_up(autojum
         await start(container)
 
     host.runtime.start = start_own
-    await run_daemon(host, with_one(PLAIN, companions=(SECOND,)), 600)
+    await run_daemon(host, with_one(PLAIN, sidecars=(SECOND,)), 600)
     assert len(host.runtime.containers) == 3
     assert all("command not found" in seen.error for seen in host.told[VICTIM] if seen.error)
 
 
 async def test_containers_without_a_network_share_their_loopback(autojump_clock, host):
     none = (NetworkAttachment(target="none"),)
-    await run_daemon(host, with_one(PLAIN, companions=(SECOND,), networks=none))
+    await run_daemon(host, with_one(PLAIN, sidecars=(SECOND,), networks=none))
     own, second = map(host.runtime.state_of, host.runtime.starts)
     assert second.spec.namespaces.network == f"/proc/{own.pid}/ns/net"
 

@@ -36,10 +36,10 @@ async def test_a_task_without_a_virtual_ip_outlives_its_name(
         await until(lambda: worker.observations[VICTIM].state.is_terminal)
 
 
-@pytest.mark.parametrize("is_companion", [False, True])
-async def test_hooks_are_run_when_a_node_leaves(autojump_clock, host, is_companion):
+@pytest.mark.parametrize("is_sidecar", [False, True])
+async def test_hooks_are_run_when_a_node_leaves(autojump_clock, host, is_sidecar):
     host.runtime.enter = AsyncMock(return_value=Session())
-    given = with_one(replace(PLAIN, pre_stop=(Hook(command=("sign-off",)),)), is_companion)
+    given = with_one(replace(PLAIN, pre_stop=(Hook(command=("sign-off",)),)), is_sidecar)
     async with host.daemon(given) as worker:
         await until(lambda: worker.observations[VICTIM].ready)
         await worker.stop_all()

@@ -158,7 +158,7 @@ containers = st.builds(
 )
 reservations = st.builds(Resources, nano_cpus=counts, memory_bytes=counts)
 resources = st.builds(Resources, nano_cpus=counts, memory_bytes=counts, pids=counts)
-companions = st.builds(
+sidecars = st.builds(
     Sidecar,
     name=words,
     container=containers,
@@ -185,7 +185,7 @@ templates = st.builds(
     ),
     log_driver=st.none() | st.builds(LogDriver, name=text, options=maps),
     force_update=counts,
-    companions=st.lists(companions, max_size=1).map(tuple),
+    sidecars=st.lists(sidecars, max_size=1).map(tuple),
     shares=st.sampled_from([(), ("ipc", "pid")]),
 )
 updates = st.builds(

@@ -19,7 +19,7 @@ from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest, Reference, parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import ControlError, NoSuchImage
-from swarmlet.manager.leadership import REPORTS_PATIENCE, Leadership
+from swarmlet.manager.leadership import REPORTS_TIMEOUT, Leadership
 from swarmlet.model import (
     Connection,
     ContainerTemplate,
@@ -155,7 +155,7 @@ async def test_what_a_service_runs_is_not_replaced_by_what_a_manager_got_before(
 async def test_the_image_of_a_side_car_is_known_without_its_registry(tmp_path: Path) -> None:
     world = World(1)
     side = Sidecar(name="side", container=ContainerTemplate(image=f"{NAME}@{NEW}"))
-    world.add_service(with_task(service_spec(), companions=(side,)))
+    world.add_service(with_task(service_spec(), sidecars=(side,)))
     leadership = lead(world)
     leadership.observations.hold_images(NodeId("n1"), [HeldImage(NEW)])
     assert ImagePinner(ImageStore(tmp_path), lambda: leadership).known(NAME) == {NEW}
@@ -245,7 +245,7 @@ async def test_a_node_that_never_reports_is_waited_for_once(
     for _ in range(2):
         with pytest.raises(NoSuchImage):
             await pinner.choose(NAME, "")
-        assert trio.current_time() == REPORTS_PATIENCE
+        assert trio.current_time() == REPORTS_TIMEOUT
 
 
 async def test_a_name_that_many_services_have_is_read_once(tmp_path: Path, monkeypatch) -> None:

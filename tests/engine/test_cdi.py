@@ -171,7 +171,7 @@ async def test_only_what_ends_first_borrows_the_device_of_its_task(
     monkeypatch.setattr("swarmlet.engine.executor.touch", AsyncMock(side_effect=lambda _, do: do()))
     asking = replace(PLAIN, devices=("gpu:1",))
     first = Sidecar(name="first", container=asking, init=True, restart=restart)
-    given = with_one(asking, companions=(first,))
+    given = with_one(asking, sidecars=(first,))
     assert task_counts(given.records[KEY].template) == {"gpu": count}
     async with host.daemon(given):
         await until(lambda: len(host.runtime.containers) == 2)

@@ -17,9 +17,9 @@ ATTEMPTS = st.integers(0, 10**9 - 1)
 @given(HEX_TASKS | OLD_TASKS, ATTEMPTS)
 def test_every_form_gives_back_its_task_and_attempt(task, attempt):
     own, old = taskids.container_id(task, attempt), f"{task}.{attempt}"
-    companion = taskids.sidecar_id(own, "proxy", 3)
-    assert companion == taskids.sidecar_id(old, "proxy", 3)
-    for id_, name in (own, ""), (old, ""), (companion, "proxy"):
+    sidecar = taskids.sidecar_id(own, "proxy", 3)
+    assert sidecar == taskids.sidecar_id(old, "proxy", 3)
+    for id_, name in (own, ""), (old, ""), (sidecar, "proxy"):
         found = taskids.task_of(id_), taskids.attempt_of(id_), taskids.sidecar_of(id_)
         assert found == (task, attempt, name)
     assert own.startswith(task)

@@ -363,7 +363,7 @@ async def test_the_registry_of_a_side_car_does_not_get_the_login_for_another() -
 
     control = Control(lead(World(1)), own=NodeId("n1"), pin_image=note, check_gossip=read_settings)
     side = Sidecar(name="side", container=ContainerTemplate(image="b.example/b"))
-    spec = with_task(service_spec(image="a.example/a"), companions=(side,))
+    spec = with_task(service_spec(image="a.example/a"), sidecars=(side,))
     await control._pinned(spec, "login", ask_registry=True)
     assert shown == {"a.example/a": "login", "b.example/b": ""}
 

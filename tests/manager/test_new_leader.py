@@ -15,7 +15,7 @@ from swarmlet.api.http.call import Call
 from swarmlet.cluster.session import HostPrefix, HostView, Report, Status
 from swarmlet.manager import reaper
 from swarmlet.manager.errors import Unavailable
-from swarmlet.manager.leadership import REPORTS_PATIENCE
+from swarmlet.manager.leadership import REPORTS_TIMEOUT
 from swarmlet.manager.writer import Writer
 from swarmlet.model import (
     ContainerTemplate,
@@ -194,7 +194,7 @@ async def test_a_subnet_is_chosen_once_the_hosts_have_told_theirs(
             await control.create_network(NetworkSpec(name="shop"))
         (network,) = leadership.store.state.networks.values()
         assert not ip_network(network.subnet).overlaps(ip_network(lan.subnet))
-        assert trio.current_time() < REPORTS_PATIENCE
+        assert trio.current_time() < REPORTS_TIMEOUT
         nursery.cancel_scope.cancel()
 
 

@@ -208,7 +208,7 @@ class Maker:
         network = mostly(choice(["plain", "other"]), "secret", "wide", HOST_NETWORK)
         return TaskTemplate(
             container=container,
-            companions=mostly((), (Sidecar(name="side", container=container),)),
+            sidecars=mostly((), (Sidecar(name="side", container=container),)),
             networks=(NetworkAttachment(target=network),),
             reservations=Resources(nano_cpus=choice([0, 0, 1, 3]), memory_bytes=choice([0, 0, 2])),
             placement=Placement(

@@ -268,9 +268,14 @@ class World:
         return placements
 
     def _enact(self, decisions: Sequence[Decision]) -> None:
-        holdings = self.task_index.address_counts_in(self.state)
+        address_counts = self.task_index.address_counts_in(self.state)
         for change, _ in changes_of(
-            self.state, decisions, term=TERM, now=self.now, rng=self.rng, holdings=holdings
+            self.state,
+            decisions,
+            term=TERM,
+            now=self.now,
+            rng=self.rng,
+            address_counts=address_counts,
         ):
             self.commit(change)
 

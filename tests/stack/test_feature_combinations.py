@@ -59,8 +59,8 @@ def test_an_autoscaler_counts_the_requests_of_containers_that_last(policy: str, 
 def test_a_container_that_comes_first_runs_once_unless_it_is_to_go_on(restart: str) -> None:
     first = f"{BESIDE}, x-swarmlet: {{init: true}}, {restart}"
     stack, _ = reading.read(f"services: {{web: {{image: a}}, first: {{{first}}}}}")
-    (companion,) = read_service_spec(stack.services["shop_web"]).task.companions
-    assert companion.is_awaited == ("always" not in restart)
+    (sidecar,) = read_service_spec(stack.services["shop_web"]).task.sidecars
+    assert sidecar.is_awaited == ("always" not in restart)
 
 
 def test_a_limit_of_restarts_that_a_side_car_loses_is_named() -> None:
@@ -96,5 +96,5 @@ def test_a_side_car_may_have_any_name_that_a_service_may_have() -> None:
     stack, said = reading.read(f"services: {{web: {{image: a}}, {beside}}}")
     assert said == []
     check_service(spec := read_service_spec(stack.services["shop_web"]))
-    known_as = [companion.name for companion in spec.task.companions]
+    known_as = [sidecar.name for sidecar in spec.task.sidecars]
     assert known_as == ["node-exporter-2", "grafana-agent", "node-exporter", "a--b"]

@@ -540,9 +540,9 @@ def test_a_pod_of_several_containers_is_one_service() -> None:
     assert own["VolumeOptions"] == {"NoCopy": True, "Labels": {"swarmlet.access": "all"}}
     made = read_service_spec(spec).task
     assert made.container.image == "c:latest"
-    found = [(one.name, one.init, one.is_awaited) for one in made.companions]
+    found = [(one.name, one.init, one.is_awaited) for one in made.sidecars]
     assert found == [("first", True, True), ("proxy", True, False), ("logs", False, False)]
-    assert made.companions[0].container.mounts[0].source == files["Source"]
+    assert made.sidecars[0].container.mounts[0].source == files["Source"]
     assert made.shares == ("ipc", "pid")
     assert made.reserved.memory_bytes == 1 << 20
 

@@ -64,8 +64,8 @@ def _find_unreported(view: View, reference: str) -> dict[str, str] | None:
 def find_place(view: View, reference: str) -> dict[str, str] | None:
     """Find it by id, name (web.1.<task>), task's id, the beginning of an id, or place."""
     reference = reference.removeprefix("/")
-    if (companion := _find_companion(view, reference)) is not None:
-        return companion
+    if (sidecar := _find_sidecar(view, reference)) is not None:
+        return sidecar
     exact: list[tuple[Task, str]] = []
     begins: list[tuple[Task, str]] = []
     of_place: list[Task] = []
@@ -104,14 +104,14 @@ def _candidates(view: View, reference: str) -> list[Task]:
     return [tasks[id_] for id_ in dict.fromkeys(ids)]
 
 
-def _find_companion(view: View, reference: str) -> dict[str, str] | None:
+def _find_sidecar(view: View, reference: str) -> dict[str, str] | None:
     """Find `web.1.proxy`, by its place: its node knows the container by that name."""
     place, _, name = reference.rpartition(".")
     if "." not in place:
         return None
     for service in view.state.services.values():
         if not place.startswith(f"{service.spec.name}.") or name not in (
-            companion.name for companion in service.spec.task.companions
+            sidecar.name for sidecar in service.spec.task.sidecars
         ):
             continue
         tasks = [task for task in view.state.tasks.values() if task.service == service.id]

@@ -30,7 +30,7 @@ class Source:
     """What one container of a task wrote, in its order; it comes in pieces.
 
     Its node knows what is asked for as *id_*: the task, or one of the containers that it had. With
-    a *name* it is the companion of that name.
+    a *name* it is the sidecar of that name.
     """
 
     def __init__(self, task: Task, id_: str, name: str = "") -> None:

@@ -411,7 +411,7 @@ def tasks_of(view: View, service: Service) -> list[Task]:
 
 
 def names_of(state: ClusterState, task: Task) -> dict[str, str]:
-    """The containers of *task* as users choose them: by the name of a companion, or "" for its own.
+    """The containers of *task* as users choose them: by the name of a sidecar, or "" for its own.
 
     That has the name that a manifest gave it, or else that of the service in its stack.
     """
@@ -421,7 +421,7 @@ def names_of(state: ClusterState, task: Task) -> dict[str, str]:
     stack = service.spec.labels.get(NAMESPACE, "")
     usual = service.spec.name.removeprefix(f"{stack}_")
     own = template.container.labels.get(CONTAINER_NAME, usual)
-    return {"": own, **{companion.name: companion.name for companion in template.companions}}
+    return {"": own, **{sidecar.name: sidecar.name for sidecar in template.sidecars}}
 
 
 def _described(node: Node | None, task: Task) -> str:

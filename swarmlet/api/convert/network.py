@@ -11,6 +11,7 @@ from hashlib import sha256
 from ipaddress import IPv6Network, ip_address, ip_network
 from pathlib import Path
 from typing import Any
+lazy import difflib
 
 from swarmlet.cluster.session import NetworkView
 from swarmlet.docker.times import timestamp
@@ -135,8 +136,6 @@ def _misspelt_options(spec: NetworkSpec) -> list[str]:
     """Unknown options are kept, as by Docker. But a typing error must not pass for encryption."""
     if not spec.options:
         return []
-    import difflib  # few networks have options
-
     return [
         f"option {name} of network {spec.name} has no effect: did you mean {near}?"
         for name in spec.options

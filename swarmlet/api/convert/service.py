@@ -12,7 +12,7 @@ Pure. What Docker's vocabulary has no word for travels in one more object, Spec.
                  "AppArmor": a profile, "Landlock": ["ro:/usr", "rw:/tmp"],
                  "Ports": [{"Target", "Published", "Protocol", "IP", "Interface"}],
                  "InnerPorts": [{"Port", "Target", "Protocol"}],
-                 the companions of sidecars.py, and the options that options.py has there}
+                 the sidecars of sidecars.py, and the options that options.py has there}
 
 The stock docker client updates a service by sending back the spec it was shown, less what it
 does not know. So in an update a spec without that object keeps what the service had.
@@ -44,10 +44,10 @@ from swarmlet.api.convert.network import addresses_on, read_driver_options
 from swarmlet.api.convert.options import keep_options, read_options, write_options
 from swarmlet.api.convert.sidecars import (
     keep_more,
-    read_companions,
     read_more,
-    write_companions,
+    read_sidecars,
     write_more,
+    write_sidecars,
 )
 from swarmlet.docker.placement import plain_constraint
 from swarmlet.docker.times import nanoseconds, timestamp
@@ -433,7 +433,7 @@ def _read_extension(fields: Fields, spec: ServiceSpec) -> ServiceSpec:
         autoscale=read_autoscale(fields.child("Autoscale")),
         task=_with_extension(
             dataclasses.replace(
-                spec.task, drain=fields.seconds("DrainConnections"), **read_companions(fields)
+                spec.task, drain=fields.seconds("DrainConnections"), **read_sidecars(fields)
             ),
             pull_policy=read_pull_policy(fields),
             **read_options(fields, "service", "Swarmlet"),
@@ -471,7 +471,7 @@ def _keep_extension(spec: ServiceSpec, current: ServiceSpec, body: Any) -> Servi
             dataclasses.replace(
                 spec.task,
                 drain=current.task.drain,
-                companions=current.task.companions,
+                sidecars=current.task.sidecars,
                 shares=current.task.shares,
             ),
             pull_policy=kept.pull_policy,
@@ -705,7 +705,7 @@ def _write_extension(spec: ServiceSpec) -> dict[str, Any]:
             {"Port": one.port, "Target": one.target, "Protocol": str(one.protocol)}
             for one in spec.endpoint.inner
         ],
-        **write_companions(spec.task),
+        **write_sidecars(spec.task),
     }
     return without_empty(shown)
 

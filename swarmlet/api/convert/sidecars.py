@@ -39,17 +39,17 @@ CHECKS = {"start_check": "StartCheck", "ready_check": "ReadyCheck"}
 MORE = ("landlock", "devices", "privileged", "pid", "ipc", "post_start", "pre_stop", *CHECKS)
 
 
-def read_companions(fields: Fields) -> dict[str, Any]:
+def read_sidecars(fields: Fields) -> dict[str, Any]:
     """Return the fields of a TaskTemplate."""
     return {
-        "companions": tuple(_read_companion(one) for one in fields.children("Containers")),
+        "sidecars": tuple(_read_sidecar(one) for one in fields.children("Containers")),
         "shares": fields.texts("Shares"),
     }
 
 
-def write_companions(task: TaskTemplate) -> dict[str, Any]:
+def write_sidecars(task: TaskTemplate) -> dict[str, Any]:
     return {
-        "Containers": [_write_companion(one) for one in task.companions],
+        "Containers": [_write_sidecar(one) for one in task.sidecars],
         "Shares": list(task.shares),
     }
 
@@ -112,12 +112,12 @@ def _write_hook(hook: Hook) -> dict[str, Any]:
     return {"Command": list(hook.command), **without_empty(more)}
 
 
-def _read_companion(fields: Fields) -> Sidecar:
+def _read_sidecar(fields: Fields) -> Sidecar:
     container = fields.child("ContainerSpec")
     if container is None:
         raise SpecError(fields.at("ContainerSpec"), "is missing: it says what to run")
     made = read_container(container)
-    companion = Sidecar(
+    sidecar = Sidecar(
         name=fields.text("Name"),
         container=dataclasses.replace(
             made,
@@ -132,23 +132,23 @@ def _read_companion(fields: Fields) -> Sidecar:
         restart=fields.choice("Restart", RestartCondition, RestartCondition.ANY),
     )
     fields.done()
-    return companion
+    return sidecar
 
 
-def _write_companion(companion: Sidecar) -> dict[str, Any]:
-    container, restart = companion.container, companion.restart
+def _write_sidecar(sidecar: Sidecar) -> dict[str, Any]:
+    container, restart = sidecar.container, sidecar.restart
     shown = {
-        "Init": companion.init,
+        "Init": sidecar.init,
         "Restart": "" if restart is RestartCondition.ANY else str(restart),
-        "Limits": write_task_limit(companion.limits),
-        "Reservations": write_task_limit(companion.reservations),
+        "Limits": write_task_limit(sidecar.limits),
+        "Reservations": write_task_limit(sidecar.reservations),
         "PullPolicy": container.pull_policy,
         "AppArmor": write_profile(container),
         **write_more(container),
         **write_options(container, "service", "Swarmlet"),
     }
     return {
-        "Name": companion.name,
+        "Name": sidecar.name,
         "ContainerSpec": write_container(container),
         **without_empty(shown),
     }

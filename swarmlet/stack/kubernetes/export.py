@@ -466,13 +466,13 @@ class Writer:
         containers = [self._container(known_as, first, task.get("Resources") or {}, own, volumes)]
         containers[0]["image"] = asked_image(spec)
         before = []
-        for companion, container in zip(own.get("Containers") or (), others, strict=True):
-            taken.add(label := free_name(dns_label(companion["Name"]), taken))
-            made = self._container(label, container, companion, companion, volumes)
-            if not companion.get("Init"):
+        for sidecar, container in zip(own.get("Containers") or (), others, strict=True):
+            taken.add(label := free_name(dns_label(sidecar["Name"]), taken))
+            made = self._container(label, container, sidecar, sidecar, volumes)
+            if not sidecar.get("Init"):
                 containers.append(made)
                 continue
-            lives_on = companion.get("Restart", "any") == "any"
+            lives_on = sidecar.get("Restart", "any") == "any"
             if lives_on:
                 before.append({**made, "restartPolicy": "Always"})
             else:

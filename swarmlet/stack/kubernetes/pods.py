@@ -19,7 +19,7 @@ from swarmlet.stack.kubernetes.nodeaffinity import node_label, read_constraints
 from swarmlet.stack.kubernetes.probes import LIVENESS, PROBES, read_hooks, read_probe
 from swarmlet.stack.kubernetes.volumes import check_places, mount_path, volumes_of
 from swarmlet.stack.labels import PASSING, labelled, scoped, share_name
-from swarmlet.stack.sidecars import as_companion
+from swarmlet.stack.sidecars import as_sidecar
 
 # The variables of a container of Kubernetes, and what its pod is told of itself.
 
@@ -186,7 +186,7 @@ def write_task(
 ) -> tuple[Document, Document]:
     """The TaskTemplate of the pod template at *spot*, and what goes into Spec.Swarmlet.
 
-    The first container is the task's own, and the others are its companions. *fields* are what
+    The first container is the task's own, and the others are its sidecars. *fields* are what
     its kind of workload tells a pod of itself.
     """
     pod = spot.at("spec")
@@ -243,7 +243,7 @@ def write_task(
         task["Networks"] = [{"Target": "host"}]
     if others:
         names = [one.at("name").text() for one in (*containers[1:], *first)]
-        found = [as_companion(name, *part) for name, part in zip(names, others, strict=True)]
+        found = [as_sidecar(name, *part) for name, part in zip(names, others, strict=True)]
         # In the order in which they are started.
         own["Containers"] = [*found[len(containers) - 1 :], *found[: len(containers) - 1]]
     if others:
