@@ -61,7 +61,7 @@ LONG = (
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="write what the golden scripts gave")
-    parser.addoption("--in-turns", action="store_true", help="skip stories whose turn it is not")
+    parser.addoption("--in-turns", action="store_true", help="skip tests whose turn it is not")
     parser.addoption("--out-of-turn", action="store_true", help="run only those")
     parser.addoption("--part", choices=("overlay", "others"), help="tests/overlay, or all but it")
 

@@ -7,6 +7,7 @@ import fnmatch
 import re
 from collections.abc import Iterator
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -142,6 +143,24 @@ def test_records_have_one_decorator() -> None:
     standard = re.compile(r"^from dataclasses import .*\bdataclass\b|^@dataclasses\.", re.MULTILINE)
     ours = {name: text for name, text in OURS.items() if name.startswith("swarmlet/")}
     assert [name for name, text in ours.items() if standard.search(text)] == []
+
+
+def test_no_modules_import_each_other_in_a_circle() -> None:
+    """Imports that only the type checker sees do not count."""
+    modules = {module_of(path): ast.parse(text) for path, text in OURS.items()}
+    imported: dict[str, set[str]] = {}
+    for name, tree in modules.items():
+        checked = (n for n in tree.body if isinstance(n, ast.If))
+        unseen = {
+            id(n) for one in checked if ast.unparse(one.test) == "TYPE_CHECKING" for n in one.body
+        }
+        found = set()
+        for node in statements_in(tree):
+            if isinstance(node, ast.ImportFrom) and id(node) not in unseen:
+                below = (f"{node.module}.{alias.name}" for alias in node.names)
+                found |= {one if one in modules else node.module for one in below}
+        imported[name] = {one for one in found if one and one in modules and one != name}
+    TopologicalSorter(imported).prepare()  # raises CycleError, which names the modules
 
 
 #: Folders that any machine has, and that files may speak of.

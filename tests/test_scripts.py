@@ -112,19 +112,19 @@ def test_a_level_reads_only_its_own_files_and_loses_no_test_by_it(tmp_path: Path
 @pytest.mark.parametrize(
     ("file", "marks", "turns"),
     [
-        ("swarm/test_jobs.py", {"level5"}, 3),
-        ("swarm/test_jobs.py", {"level5", "costly"}, 2),
-        ("swarm/test_jobs.py", set(), 6),
-        ("swarm/test_upgrade.py", {"level5"}, 6),
+        ("e2e/test_jobs.py", {"level5"}, 3),
+        ("e2e/test_jobs.py", {"level5", "costly"}, 2),
+        ("e2e/test_jobs.py", set(), 6),
+        ("e2e/test_upgrade.py", {"level5"}, 6),
         ("clients/test_clients.py", {"level5"}, 6),
     ],
 )
-def test_six_seeds_give_each_story_its_turns(file, marks, turns) -> None:
+def test_six_seeds_give_each_test_its_turns(file, marks, turns) -> None:
     path = Path("tests", file)
     items = [Mock(nodeid=str(path), path=path, get_closest_marker=marks.__contains__) for _ in "ab"]
     left = [item for seed in range(6) for item in out_of_turn(items, seed)]
     assert [6 - left.count(item) for item in items] == [turns, turns]
-    assert all((ROOT / "tests" / "swarm" / name).exists() for name in EVERY_RUN)
+    assert all((ROOT / "tests" / "e2e" / name).exists() for name in EVERY_RUN)
 
 
 def test_a_report_has_medians_and_the_ratio_of_ours_to_the_peers(

@@ -1,6 +1,6 @@
-"""Which stories a run of CI tells. All take 35 to 45 minutes on two cores, and it has 30.
+"""Which end-to-end tests a run of CI includes, since all of them would take too long on two cores.
 
-The seed decides, so each change of the code meets others, and a second run meets the same.
+The seed decides, so each change of the code meets other tests, and a second run meets the same.
 """
 
 from __future__ import annotations
@@ -10,12 +10,13 @@ from collections.abc import Iterable
 
 import pytest
 
-#: These have most of the stories, and start most of the daemons.
-FOLDERS = ("tests/e2e/", "tests/engine/")
-#: Files there whose stories run each time, unless marked costly: the first release, the manual, and
-#: what must never be lost.
+#: These have most of the end-to-end tests, and start most of the daemons.
+DIRECTORIES = ("tests/e2e/", "tests/engine/")
+#: Files there whose tests run each time, unless marked costly: upgrades, the manual, and data that
+#: must never be lost.
 EVERY_RUN = (
     "test_membership.py",
+    "test_bindings.py",
     "test_docs.py",
     "test_faults.py",
     "test_releases.py",
@@ -27,7 +28,7 @@ def seeds_a_turn(item: pytest.Item) -> int:
     """*item* runs with one seed of so many."""
     if item.get_closest_marker("costly"):
         return 3
-    takes_turns = item.nodeid.startswith(FOLDERS) and item.path.name not in EVERY_RUN
+    takes_turns = item.nodeid.startswith(DIRECTORIES) and item.path.name not in EVERY_RUN
     return 2 if takes_turns and item.get_closest_marker("level5") else 1
 
 

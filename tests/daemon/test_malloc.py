@@ -8,7 +8,7 @@ import sys
 #: A worker thread that for a moment had two blocks as large as a segment of the log.
 WORKER = """
 import threading
-from swarmlet.daemon import malloc
+from swarmlet.daemon import memory
 
 def resident():
     return int(open("/proc/self/statm").read().split()[1]) * 4096
@@ -18,7 +18,7 @@ def work():
         blocks = [b"x" * (4 << 20) for _ in range(2)]
         del blocks
 
-malloc.keep_little()
+memory.keep_little()
 before = resident()
 thread = threading.Thread(target=work)
 thread.start()
@@ -36,7 +36,7 @@ def test_a_worker_threads_large_blocks_go_back_to_the_kernel() -> None:
 
 #: Pieces of a stream are freed while two streams are under way, then one, then none.
 STREAMS = """
-from swarmlet.daemon import malloc
+from swarmlet.daemon import memory
 from swarmlet.files.malloc import moving_files
 
 def kept():
@@ -47,7 +47,7 @@ def kept():
 def resident():
     return int(open("/proc/self/statm").read().split()[1]) * 4096
 
-malloc.keep_little()
+memory.keep_little()
 before = resident()
 with moving_files():
     with moving_files():

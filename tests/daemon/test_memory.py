@@ -10,21 +10,21 @@ import pytest
 SCRIPT = """
 import gc, sys, weakref
 import trio, trio.testing
-from swarmlet.daemon import garbage
+from swarmlet.daemon import memory
 
 class Ring:
     pass
 
 async def main():
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(garbage.look_at_all_seldom)
+        nursery.start_soon(memory.look_at_all_seldom)
         clients, seconds = map(int, sys.argv[1:])
         for _ in range(clients):
             nursery.start_soon(trio.sleep, 10)
         await trio.sleep(seconds)
         nursery.cancel_scope.cancel()
 
-garbage.look_at_what_is_new()
+memory.look_at_what_is_new()
 ring = Ring()
 ring.itself = ring
 found = weakref.ref(ring)
@@ -49,9 +49,9 @@ def test_what_was_in_use_is_looked_at_again_only_with_everything(clients, second
 
 GROWTH = """
 import gc
-from swarmlet.daemon import garbage
+from swarmlet.daemon import memory
 
-garbage.look_at_what_is_new()
+memory.look_at_what_is_new()
 sizes = []
 gc.callbacks.append(lambda phase, _: phase == "start" and sizes.append(len(gc.get_objects())))
 kept = [[] for _ in range(200_000)]
@@ -65,14 +65,14 @@ def test_a_look_is_at_few_objects_while_many_are_made() -> None:
 
 BURST = """
 import mmap, trio, trio.testing
-from swarmlet.daemon import garbage
+from swarmlet.daemon import memory
 
 def resident_mb():
     return int(open("/proc/self/statm").read().split()[1]) * mmap.PAGESIZE >> 20
 
 async def main():
-    with trio.move_on_after(garbage.GIVE_BACK + 1):
-        await garbage.give_back_free_memory()
+    with trio.move_on_after(memory.GIVE_BACK + 1):
+        await memory.give_back_free_memory()
 
 kept = [b"x" * 60_000 for _ in range(1000)][99::100]
 before = resident_mb()

@@ -83,7 +83,9 @@ def test_what_config_prints_is_the_same_stack(document: Any) -> None:
     tree = load(["a"], sources({"a": text}), Findings()).tree
     shown = read(write_documents(escaped(tree)))[0]
     # Paths are absolute then: nothing says any more that only this host has them.
-    assert replace(shown, bound=()) == replace(stack, bound=())
+    assert replace(shown, bound=(), relative_paths=()) == replace(
+        stack, bound=(), relative_paths=()
+    )
     twice, _ = read({"a": text, "b": text}, "a", "b")
     assert twice.services.keys() == stack.services.keys()
     if not said:
