@@ -193,6 +193,13 @@ def _device(text: str) -> DeviceRequest:
     return DeviceRequest(*text.split(":")) if text.startswith("/") else DeviceRequest(text, text)
 
 
+def _entrypoint(container: ContainerTemplate) -> tuple[str, ...] | None:
+    """One empty word takes the image's entry point away. Without arguments its command remains."""
+    if container.command == ("",) and not container.args:
+        return ()
+    return container.command or None
+
+
 def config_of(task: TaskAssignment, users: Users) -> ContainerConfig:
     """Return what `docker run` would be asked for to have a container like the tasks'.
 
@@ -205,7 +212,7 @@ def config_of(task: TaskAssignment, users: Users) -> ContainerConfig:
     return ContainerConfig(
         **{name: getattr(container, name) for name in _SAME},
         image=container.image.partition("@")[0],
-        entrypoint=container.command or None,
+        entrypoint=_entrypoint(container),
         command=container.args or None,
         labels=_labels(task),
         mounts=tuple(_mount_points(task)),

@@ -9,7 +9,7 @@ from swarmlet.cli.app import App, Failure, Misuse, progress
 from swarmlet.cli.declare import command, option, pass_app, refused_option
 from swarmlet.cli.deployment import ShownDeployment, deploy_options
 from swarmlet.cli.secret import read_content
-from swarmlet.stack.document import Finding, Findings, Unreadable
+from swarmlet.stack.document import Budget, Finding, Findings, Unreadable
 from swarmlet.stack.survey import survey_manifests
 from swarmlet.stack.yamlfile import read_documents
 
@@ -57,12 +57,14 @@ def apply(
     """
     if not paths:
         raise Misuse("name the manifests: -f FILE, -f DIRECTORY, or -f - for standard input")
-    findings = Findings()
+    findings, budget = Findings(), Budget()
     documents: list[Any] = []
     for path in _files(paths, recursive):
         try:
-            documents += read_documents(read_content(path), path)
+            documents += read_documents(read_content(path), path, budget, later_key_wins=True)
         except Unreadable as exc:
+            if budget.is_spent:
+                raise Failure(str(exc.finding)) from None
             findings.add(exc.finding)
     surveys = survey_manifests(
         app.client, documents, findings, namespace, prune=prune, note=progress

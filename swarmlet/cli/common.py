@@ -13,6 +13,7 @@ from swarmlet.cli.declare import Parsed, option, refused_flag, refused_option
 lazy from swarmlet.client.sync import ClientError, Refused
 lazy from swarmlet.docker.parsing import NANOSECONDS
 lazy from swarmlet.docker.times import parse_moment
+lazy from swarmlet.files.bounded import read_stream
 lazy from swarmlet.files.textfiles import decode
 lazy from swarmlet.util.numerals import parse_duration
 
@@ -42,8 +43,10 @@ def refused[F: Callable[..., Any]](
 def read_password(file: IO[bytes], flag: str) -> str:
     """Return the text in *file* without its last line's end. Raises Failure that names *flag*."""
     try:
-        return decode(file.read()).rstrip("\n")
-    except (OSError, ValueError) as exc:
+        return decode(read_stream(file)).rstrip("\n")
+    except OSError as exc:
+        raise Failure(f"{flag}: {exc.strerror}") from None
+    except ValueError as exc:
         raise Failure(f"{flag}: {exc}") from None
 
 

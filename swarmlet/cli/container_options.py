@@ -41,6 +41,7 @@ from swarmlet.docker.parsing import (
     parse_weight,
 )
 from swarmlet.docker.units import parse_size
+from swarmlet.files.bounded import read_file
 from swarmlet.files.textfiles import decode
 from swarmlet.util.numerals import parse_duration
 
@@ -613,8 +614,7 @@ def _read_lines(path: str) -> list[str]:
 
 
 def _read(path: str) -> str:
-    with open(path, "rb") as file:
-        return decode(file.read())
+    return decode(read_file(path))
 
 
 def _healthcheck(options: Mapping[str, Any], timing: dict[str, Any]) -> dict[str, Any]:

@@ -29,6 +29,8 @@ from swarmlet.cli.declare import (
 )
 from swarmlet.cli.output import ago, by_name, facts, inspect_each, label_fields, parse_time, show
 from swarmlet.docker.parsing import parse_pair
+from swarmlet.docker.wellknown import CONTENT_BYTES_MAX
+from swarmlet.files.bounded import TEXT_BYTES_MAX, read_file, read_stream
 lazy from swarmlet.docker.printf import Encoded
 
 TYPE_CHECKING = False
@@ -41,17 +43,14 @@ COLUMNS = (("ID", "ID"), ("NAME", "Name"), ("CREATED", "CreatedAt"), ("UPDATED",
 STDIN = "-"
 
 
-def read_content(path: str) -> bytes:
-    """Raises Failure."""
-    if path == STDIN:
-        if sys.stdin.isatty():
-            raise Failure("the content is missing; name a file, or give it through a pipe")
-        return sys.stdin.buffer.read()
+def read_content(path: str, limit: int = TEXT_BYTES_MAX) -> bytes:
+    """Read a file or standard input, of at most *limit* bytes. Raises Failure."""
+    if path == STDIN and sys.stdin.isatty():
+        raise Failure("the content is missing; name a file, or give it through a pipe")
     try:
-        with open(path, "rb") as file:
-            return file.read()
+        return read_stream(sys.stdin.buffer, limit) if path == STDIN else read_file(path, limit)
     except OSError as exc:
-        raise Failure(f"{path}: {exc.strerror}") from None
+        raise Failure(f"{'standard input' if path == STDIN else path}: {exc.strerror}") from None
 
 
 def _commands(kind: str) -> tuple[Command, Command, Command, Command]:
@@ -84,7 +83,7 @@ def _commands(kind: str) -> tuple[Command, Command, Command, Command]:
     def create(
         app: App, name: str, file: str, labels: tuple[tuple[str, str], ...], template: str
     ) -> None:
-        data = base64.b64encode(read_content(file)).decode()
+        data = base64.b64encode(read_content(file, CONTENT_BYTES_MAX[kind])).decode()
         body: dict[str, Any] = {"Name": name, "Labels": dict(labels), "Data": data}
         if template:
             body["Templating"] = {"Name": template}

@@ -34,6 +34,7 @@ from swarmlet.docker.parsing import (
     parse_swap,
 )
 from swarmlet.docker.units import NO, YES
+from swarmlet.files.bounded import read_file
 from swarmlet.files.textfiles import decode
 
 TYPE_CHECKING = False
@@ -477,8 +478,7 @@ def _seccomp(value: str) -> dict[str, str]:
         return {"Mode": value}
 
     try:
-        with open(value, "rb") as file:
-            text = decode(file.read())
+        text = decode(read_file(value))
         json.loads(text)
     except OSError as exc:
         raise Misuse(f"--security-opt: {value}: {exc.strerror}") from None
@@ -491,8 +491,7 @@ def read_env_files(paths: tuple[str, ...]) -> list[str]:
     found: list[str] = []
     for path in paths:
         try:
-            with open(path, "rb") as file:
-                found += parse_env_file(decode(file.read()).split("\n"), dict(os.environ))
+            found += parse_env_file(decode(read_file(path)).split("\n"), dict(os.environ))
         except OSError as exc:
             raise Misuse(f"--env-file {path}: {exc.strerror}") from None
         except ValueError as exc:

@@ -1,4 +1,4 @@
-"""Well-known names: the paths of the daemon's sockets, and the labels of CRI pods. Pure."""
+"""Well-known values: the daemon's sockets, the size of secrets, the labels of CRI pods. Pure."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import posixpath
 
 #: The name of this daemon's socket in its run directory.
 API_SOCKET = "swarmlet.sock"
+#: The largest content, as with Docker; a change of the state holds little more (STEP_BYTES_MAX).
+CONTENT_BYTES_MAX = {"secret": 500 * 1024, "config": 1000 * 1024}
 
 
 def is_docker_socket(path: str) -> bool:

@@ -10,7 +10,7 @@ without following a link, however deep it is and whatever its modes are.
 
 malloc.py and tarheaders.py make it cheaper to move many bytes and many files.
 urls.py takes the passwords out of what is shown. sparse.py finds the zeros that need not be
-written. spares.py keeps room for a full disk.
+written. spares.py keeps room for a full disk. bounded.py reads a user's file up to a limit.
 
 All of it is synchronous and waits for the disk: call it in a worker thread. Standard library alone.
 """

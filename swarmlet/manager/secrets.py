@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 
 from swarmlet.cluster.state import ClusterState
+from swarmlet.docker.wellknown import CONTENT_BYTES_MAX
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.errors import Conflicting
 from swarmlet.manager.updater import SETTLED, is_current
@@ -15,9 +16,6 @@ from swarmlet.model import Config, FileReference, Secret, Service, ServiceSpec, 
 from swarmlet.model.validation import check_labels, check_name
 from swarmlet.util.codec import pack
 
-#: The largest content, as with Docker; a change of the state holds little more (STEP_BYTES_MAX).
-DATA_BYTES_MAX = 500 * 1024
-CONFIG_BYTES_MAX = 1000 * 1024
 #: As with Docker: one more than the names that DNS has to take.
 NAME_CHARACTERS_MAX = 64
 #: DNS never has these names, so one dot may follow another.
@@ -46,7 +44,7 @@ def check_new(asked: Secret | Config) -> None:
     kind = asked.table.value
     check_name(asked.name, "Name", kind, NAME_CHARACTERS_MAX, NAME)
     check_labels(asked.labels, "Labels")
-    most = CONFIG_BYTES_MAX if isinstance(asked, Config) else DATA_BYTES_MAX
+    most = CONTENT_BYTES_MAX["config" if isinstance(asked, Config) else "secret"]
     if not 0 < len(asked.data) <= most:
         raise SpecError("Data", f"{len(asked.data)} bytes; a {kind} has 1 to {most}")
     if asked.templating not in ("", *TEMPLATINGS):

@@ -21,7 +21,8 @@ from swarmlet.stack.checks import (
     faults_beside_services,
     shared_ports,
 )
-from swarmlet.stack.compose.translate import Stack, in_order
+from swarmlet.stack.compose.order import in_order
+from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.labels import is_same_image, tagged
 from swarmlet.stack.plan import (
     CREATE,

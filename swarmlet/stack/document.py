@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import field
+from itertools import islice
 from typing import Any, NamedTuple
 
 from swarmlet.util.records import dataclass
@@ -27,16 +28,15 @@ NOWHERE = Place("", 0)
 
 
 class Map(dict[str, Any]):
-    """*places* has the line of each key, *resets* the keys that `!reset` takes away from the files
-    before, *replaces* whether `!override` puts all of it in the place of what they have.
+    """*places* has the line of each key. *cleared* has the keys that are tagged `!reset` or
+    `!override`, for which the values of earlier files do not count.
     """
 
     def __init__(self, values: Mapping[str, Any] | None = None, place: Place = NOWHERE) -> None:
         super().__init__(values or {})
         self.place = place
         self.places: dict[str, Place] = dict.fromkeys(self, place)
-        self.resets: set[str] = set()
-        self.replaces = False
+        self.cleared: frozenset[str] = frozenset()
 
     def put(self, key: str, value: Any, place: Place) -> None:
         self[key] = value
@@ -50,16 +50,18 @@ class Map(dict[str, Any]):
         made = Map(place=self.place)
         for key, value in self.items():
             made.put(key, change(key, value, self.place_of(key)), self.place_of(key))
-        made.resets, made.replaces = set(self.resets), self.replaces
+        made.cleared = self.cleared
         return made
 
 
 class Items(list[Any]):
+    """*places* has the line of each entry. *cleared* is that of a Map that was made a list."""
+
     def __init__(self, values: Iterable[Any] = (), place: Place = NOWHERE) -> None:
         super().__init__(values)
         self.place = place
         self.places: list[Place] = [place] * len(self)
-        self.replaces = False
+        self.cleared: frozenset[str] = frozenset()
 
     def add(self, value: Any, place: Place) -> None:
         self.append(value)
@@ -74,7 +76,7 @@ class Items(list[Any]):
         for value, place in self.placed():
             for one in change(value, place):
                 made.add(one, place)
-        made.replaces = self.replaces
+        made.cleared = self.cleared
         return made
 
 
@@ -150,6 +152,47 @@ class Unreadable(Exception):
         self.finding = Finding(place, path, text)
 
 
+#: What the files of one command may hold together once everything in them is expanded. Aliases,
+#: variables and `extends` each let ten lines ask for billions.
+VALUES_MAX = 500_000
+CHARACTERS_MAX = 64 << 20
+#: How many files may include each other in a row, and how many services refer to each other.
+CHAIN_MAX = 50
+
+
+class Budget:
+    """Counts what the files of one command expand to."""
+
+    def __init__(self) -> None:
+        self.values = 0
+        self.characters = 0
+
+    @property
+    def is_spent(self) -> bool:
+        return self.values > VALUES_MAX or self.characters > CHARACTERS_MAX
+
+    def spend(self, place: Place, values: int, characters: int = 0) -> None:
+        """Raises Unreadable, with *place*, once a limit is passed."""
+        self.values += values
+        self.characters += characters
+        if self.is_spent:
+            has_many = self.values > VALUES_MAX
+            limit = f"{VALUES_MAX:,} values" if has_many else f"{CHARACTERS_MAX >> 20} MiB of text"
+            text = f"the files have more than {limit} once aliases and variables are expanded"
+            raise Unreadable(place, text)
+
+
+#: How many names a message lists.
+NAMES_MAX = 30
+
+
+def names_text(names: Iterable[str] | None) -> str:
+    """The first of *names*, for a message that says which there are."""
+    first = list(islice(names or (), NAMES_MAX + 1))
+    more = " and more" if len(first) > NAMES_MAX else ""
+    return ", ".join(first[:NAMES_MAX]) + more or "none"
+
+
 @dataclass
 class Findings:
     """Each is kept once, in the order of the lines.
@@ -162,9 +205,11 @@ class Findings:
     found: list[Finding] = field(default_factory=list)
     asked: set[Path] = field(default_factory=set)
     checks_shapes: bool = False
+    _seen: set[Finding] = field(default_factory=set)
 
     def add(self, finding: Finding) -> None:
-        if finding not in self.found:
+        if finding not in self._seen:
+            self._seen.add(finding)
             self.found.append(finding)
 
     @property

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from swarmlet.model.validation import COMPANION
-from swarmlet.stack.document import Spot
+from swarmlet.stack.document import CHAIN_MAX, Spot, names_text
 from swarmlet.stack.labels import dns_label, free_name
 
 SERVICE, CONTAINER = "service:", "container:"
@@ -87,8 +87,11 @@ def partner_of(spot: Spot, services: Spot) -> str:
         elif f"{kind}:" != SERVICE:
             return seen[-1] if seen else ""
         if not services.at(name) or name in seen:
-            there = ", ".join(services.value or ())
+            there = names_text(services.value)
             mode.refuse(f"there is no other service {name!r} in the file; there are {there}")
+            return ""
+        if len(seen) == CHAIN_MAX:
+            mode.refuse(f"is one of more than {CHAIN_MAX} in a row; name the last service in each")
             return ""
         seen.append(name)
         spot = services.at(name)

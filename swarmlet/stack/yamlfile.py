@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 import yaml
 
 from swarmlet.files.textfiles import NotText, decode, slip_in
-from swarmlet.stack.document import Items, Map, Place, Real, Unreadable, Whole
+from swarmlet.stack.document import Budget, Items, Map, Place, Real, Unreadable, Whole
 
-#: Values after all aliases are followed: ten lines can ask for billions.
-VALUES_MAX = 200_000
+#: Levels of maps and lists, also by aliases. The schemas of custom resources have about 40.
+DEPTH_MAX = 100
+TOO_DEEP = f"is nested too deeply: more than {DEPTH_MAX} levels"
+#: A longer number is text. Python refuses to print one of thousands of digits.
+DIGITS_MAX = 1000
 YAML = "tag:yaml.org,2002:"
 TRUTH = {"true": True, "false": False}
 RESET, OVERRIDE = "!reset", "!override"
@@ -30,7 +32,7 @@ BREAKS = re.compile("[\x85\u2028\u2029]")
 
 
 class Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
-    """Reads nodes; what plain words mean is below."""
+    """Parses into events; what plain words mean is below."""
 
     yaml_implicit_resolvers: dict[str, Any] = {}  # noqa: RUF012
 
@@ -78,8 +80,14 @@ def _join_pair(found: re.Match[str]) -> str:
     return found[0] if found[0] == "\\\\" else str(json.loads(f'"{found[0]}"'))
 
 
-def read_documents(data: bytes, file: str) -> list[Any]:
-    """The documents of a file, but for empty ones. Raises Unreadable."""
+def read_documents(
+    data: bytes, file: str, budget: Budget | None = None, *, later_key_wins: bool = False
+) -> list[Any]:
+    """The documents of a file, but for empty ones. Raises Unreadable.
+
+    Files that are kept in memory together share a *budget*. With *later_key_wins* a key may stand
+    twice in a map, as it may for kubectl.
+    """
     try:
         text = decode(data)
     except NotText as exc:
@@ -87,8 +95,7 @@ def read_documents(data: bytes, file: str) -> list[Any]:
     if text.lstrip().startswith("{"):
         text = PAIR.sub(_join_pair, NEXT.sub(r"\1--- ", text))
     try:
-        nodes = [node for node in _compose(text) if node is not None]
-        trees = [_Reader(file).read(node) for node in nodes]
+        trees = _Reader(text, file, budget or Budget(), later_key_wins).documents()
     except yaml.MarkedYAMLError as exc:
         mark = exc.problem_mark or exc.context_mark
         line = mark.line + 1 if mark else 0
@@ -98,31 +105,7 @@ def read_documents(data: bytes, file: str) -> list[Any]:
         line = text.count("\n", 0, exc.position) + 1 if isinstance(exc.position, int) else 0
         reason = f"has the character {exc.character!r}, which YAML does not allow"
         raise Unreadable(Place(file, line), reason) from None
-    except RecursionError:
-        raise Unreadable(Place(file, 0), "is nested too deeply") from None
     return [tree for tree in trees if tree is not None]
-
-
-def read_yaml(data: bytes, file: str) -> Any:
-    """The one document of a file; an empty Map if there is none. Raises Unreadable."""
-    documents = read_documents(data, file)
-    if len(documents) > 1:
-        raise Unreadable(_place_of(documents[1], file), "a second document; give it a file")
-    return documents[0] if documents else Map(place=Place(file, 1))
-
-
-def _place_of(tree: Any, file: str) -> Place:
-    place = getattr(tree, "place", None)
-    return place if isinstance(place, Place) else Place(file, 0)
-
-
-def _compose(text: str) -> Iterator[Any]:
-    loader = Loader(text)
-    try:
-        while loader.check_node():
-            yield loader.get_node()
-    finally:
-        loader.dispose()
 
 
 def _explain(exc: yaml.MarkedYAMLError, text: str, line: int) -> tuple[int, str]:
@@ -133,6 +116,8 @@ def _explain(exc: yaml.MarkedYAMLError, text: str, line: int) -> tuple[int, str]
         if slip := slip_in(one):
             return number, slip
     problem = " ".join(filter(None, (exc.context, exc.problem)))
+    if "maximum nesting depth" in problem:  # the parser reads ahead, and has a limit of its own
+        return line, TOO_DEEP
     if "mapping values are not allowed" in problem:
         return (
             line,
@@ -141,81 +126,116 @@ def _explain(exc: yaml.MarkedYAMLError, text: str, line: int) -> tuple[int, str]
     return line, f"is not YAML: {problem}"
 
 
+class _Node(NamedTuple):
+    """A value, with what is needed when an alias or a key refers to it."""
+
+    value: Any
+    place: Place
+    tag: str | None
+    #: How a scalar is written; None for a map or a list.
+    text: str | None = None
+    #: The levels of maps and lists in it.
+    height: int = 0
+
+
 class _Reader:
-    """Turns nodes into values, each once however many aliases it has."""
+    """Builds values from the parser's events, so that a limit stops it before it has read on.
 
-    def __init__(self, file: str) -> None:
+    An alias is the same object as its anchor, but counts as often as it stands.
+    """
+
+    def __init__(self, text: str, file: str, budget: Budget, later_key_wins: bool) -> None:
+        self._parser = Loader(text)
         self._file = file
-        self._made: dict[int, tuple[Any, int]] = {}
-        self._open: set[int] = set()
+        self._budget = budget
+        self._later_key_wins = later_key_wins
+        #: Each anchor's node, values and characters; None while it is still being read.
+        self._anchors: dict[str, tuple[_Node, int, int] | None] = {}
 
-    def read(self, node: yaml.Node) -> Any:
-        return self._read(node)[0]
+    def documents(self) -> list[Any]:
+        found = []
+        while (event := self._parser.get_event()) is not None:
+            if isinstance(event, yaml.DocumentStartEvent):
+                self._anchors.clear()
+                found.append(self._read(0).value)
+        return found
 
-    def place(self, node: yaml.Node) -> Place:
-        return Place(self._file, node.start_mark.line + 1)
+    def _read(self, depth: int) -> _Node:
+        event, budget = self._parser.get_event(), self._budget
+        place = Place(self._file, event.start_mark.line + 1)
+        if isinstance(event, yaml.AliasEvent):
+            return self._alias(str(event.anchor), place, depth)
+        values, characters = budget.values, budget.characters
+        if event.anchor:
+            self._anchors[event.anchor] = None
+        if isinstance(event, yaml.ScalarEvent):
+            budget.spend(place, 1, len(event.value))
+            node = self._scalar(event, place)
+        else:
+            budget.spend(place, 1)
+            _check_depth(depth + 1, place)
+            is_map = isinstance(event, yaml.MappingStartEvent)
+            if event.tag not in (None, "!", YAML + ("map" if is_map else "seq"), RESET, OVERRIDE):
+                raise Unreadable(place, f"the tag {_short(event.tag)} is not known")
+            value, height = self._map(place, depth + 1) if is_map else self._items(place, depth + 1)
+            self._parser.get_event()  # its end
+            node = _Node(value, place, event.tag, height=height + 1)
+        if event.anchor:
+            size = budget.values - values, budget.characters - characters
+            self._anchors[event.anchor] = node, *size
+        return node
 
-    def _read(self, node: yaml.Node) -> tuple[Any, int]:
-        """The value, and how many are in it."""
-        key = id(node)
-        if key in self._made:
-            return self._made[key]
-        if key in self._open:
-            raise Unreadable(self.place(node), "contains itself by an alias")
-        self._open.add(key)
-        made: tuple[Any, int]
-        match node:
-            case yaml.MappingNode():
-                made = self._map(node)
-            case yaml.SequenceNode():
-                made = self._items(node)
-            case _:
-                assert isinstance(node, yaml.ScalarNode)
-                made = self._scalar(node), 1
-        if made[1] > VALUES_MAX:
-            text = f"has more than {VALUES_MAX} values when its aliases are followed"
-            raise Unreadable(self.place(node), text)
-        self._open.discard(key)
-        self._made[key] = made
-        return made
+    def _alias(self, name: str, place: Place, depth: int) -> _Node:
+        if name not in self._anchors:
+            raise Unreadable(place, f"the alias *{name} has no anchor &{name} before it")
+        if (anchor := self._anchors[name]) is None:
+            raise Unreadable(place, "contains itself by an alias")
+        node, values, characters = anchor
+        self._budget.spend(place, values, characters)
+        _check_depth(depth + node.height, place)
+        return node
 
-    def _items(self, node: yaml.SequenceNode) -> tuple[Items, int]:
-        self._check_tag(node, "seq")
-        items, count = Items(place=self.place(node)), 1
-        for child in node.value:
-            value, size = self._read(child)
-            items.add(value, self.place(child))
-            count += size
-        items.replaces = node.tag == OVERRIDE
-        return items, count
+    def _items(self, place: Place, depth: int) -> tuple[Items, int]:
+        items, height = Items(place=place), 0
+        while not self._parser.check_event(yaml.SequenceEndEvent):
+            node = self._read(depth)
+            height = max(height, node.height)
+            if node.tag != RESET:
+                items.add(node.value, node.place)
+        return items, height
 
-    def _map(self, node: yaml.MappingNode) -> tuple[Map, int]:
-        self._check_tag(node, "map")
-        made, count = Map(place=self.place(node)), 1
+    def _map(self, place: Place, depth: int) -> tuple[Map, int]:
+        made, height = Map(place=place), 0
         merged: list[Map] = []
-        for name, child in node.value:
-            place = self.place(name)
-            if not isinstance(name, yaml.ScalarNode):
-                raise Unreadable(place, "a key must be one word; is there a { } too many?")
-            value, size = self._read(child)
-            count += size
-            if name.tag == f"{YAML}merge":
-                merged += self._merged(value, place)
+        cleared: set[str] = set()
+        while not self._parser.check_event(yaml.MappingEndEvent):
+            key = self._read(depth)
+            if key.text is None:
+                raise Unreadable(key.place, "a key must be one word; is there a { } too many?")
+            node = self._read(depth)
+            if key.tag == f"{YAML}merge":
+                merged += self._merged(node.value, key.place)
+                height = max(height, node.height - (2 if isinstance(node.value, Items) else 1))
                 continue
-            if name.value in made or name.value in made.resets:
-                before = made.places[name.value].line
-                raise Unreadable(place, f"{name.value!r} stands here and on line {before}")
-            made.put(name.value, value, place)
-            if child.tag == RESET:
-                made.resets.add(name.value)
-        for key in made.resets:
-            del made[key]
+            if key.text in made.places and not self._later_key_wins:
+                before = made.places[key.text].line
+                raise Unreadable(key.place, f"{key.text!r} stands here and on line {before}")
+            height = max(height, node.height)
+            made.put(key.text, node.value, key.place)
+            if node.tag in (RESET, OVERRIDE):
+                cleared.add(key.text)
+            if node.tag == RESET:
+                del made[key.text]
         for other in merged:
-            for key, value in other.items():
-                if key not in made:
-                    made.put(key, value, other.place_of(key))
-        made.replaces = node.tag == OVERRIDE
-        return made, count
+            cleared.update(name for name in other.cleared if name not in made)
+            for name, at in other.places.items():
+                if name not in made.places:
+                    made.places[name] = at
+                    if name in other:
+                        made[name] = other[name]
+        if cleared:
+            made.cleared = frozenset(cleared)
+        return made, height
 
     def _merged(self, value: Any, place: Place) -> list[Map]:
         maps = value if isinstance(value, Items) else [value]
@@ -223,14 +243,14 @@ class _Reader:
             raise Unreadable(place, "<< takes what is in other maps; name one, as <<: *name")
         return list(maps)
 
-    def _check_tag(self, node: yaml.Node, own: str) -> None:
-        if node.tag not in (f"{YAML}{own}", RESET, OVERRIDE):
-            raise Unreadable(self.place(node), f"the tag {_short(node.tag)} is not known")
+    def _scalar(self, event: yaml.ScalarEvent, place: Place) -> _Node:
+        tag, text = event.tag, event.value
+        kind = tag
+        if tag is None or tag in ("!", RESET, OVERRIDE):
+            kind = self._parser.resolve(yaml.ScalarNode, text, (not event.style, False))
+        return _Node(self._value(str(kind), text, place), place, tag or kind, text)
 
-    def _scalar(self, node: yaml.ScalarNode) -> Any:
-        tag, text = node.tag, node.value
-        if tag in (RESET, OVERRIDE):
-            tag = Loader("").resolve(yaml.ScalarNode, text, (True, False))
+    def _value(self, tag: str, text: str, place: Place) -> Any:
         match tag.removeprefix(YAML):
             case "str" | "merge":
                 return text
@@ -245,17 +265,24 @@ class _Reader:
                     return Real(text)
                 except ValueError:
                     pass
-        raise Unreadable(self.place(node), f"{text[:40]!r} does not go with {_short(tag)}")
+        raise Unreadable(place, f"{text[:40]!r} does not go with {_short(tag)}")
 
     def _whole(self, text: str) -> Any:
+        if len(text) > DIGITS_MAX:
+            return text
         digits = text.lstrip("+-")
         base = 10
         if len(digits) > 1 and digits[0] == "0":
             base = 16 if digits[1] in "xX" else 8
         try:
             return Whole(int(text, base), text)
-        except ValueError:  # 0800, or thousands of digits: no number
+        except ValueError:  # such as 0800
             return text
+
+
+def _check_depth(depth: int, place: Place) -> None:
+    if depth > DEPTH_MAX:
+        raise Unreadable(place, TOO_DEEP)
 
 
 def _short(tag: str) -> str:

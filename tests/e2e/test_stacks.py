@@ -79,6 +79,9 @@ async def test_docker_deploys_changes_and_removes_a_stack(tmp_path: Path) -> Non
 #: As it lies on a laptop: built here, with a job before the service, and a check of its health.
 LAPTOP = """
 services:
+  child:
+    build: {dockerfile_inline: FROM base, additional_contexts: {base: "service:web"}}
+    scale: 0
   web:
     build: {context: ., args: {WORD: one}, secrets: [token]}
     command: httpd -f -h /srv
@@ -141,6 +144,8 @@ async def test_a_file_of_a_laptop_runs_on_the_swarm(tmp_path: Path) -> None:
         (tmp_path / "compose.yaml").write_text(LAPTOP.replace("one", "two"))
         await h1.run(*deploy, "shop")
         assert await eventually(partial(s.ask, h1)) == "two"
+        look = ["swarmlet", "run", "--rm", "shop_child", "cat", "/srv/index.html"]
+        assert (await h1.run(*look)).stdout == "two\n", "it starts from this deployment's image"
         look = ["swarmlet", "service", "inspect", "shop_web", "shop_idle"]
         web, idle = (row["Spec"] for row in json.loads((await h1.run(*look)).stdout))
         assert all_containers(idle)[1]["Image"] == all_containers(web)[0]["Image"]

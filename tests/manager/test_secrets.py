@@ -10,6 +10,7 @@ import pytest
 from swarmlet.cluster.session import FILE_KINDS, RECORDS_BYTES_MAX, RECORDS_MAX, Kind, in_pieces
 from swarmlet.cluster.state import Draft
 from swarmlet.daemon.clusterevents import between
+from swarmlet.docker.wellknown import CONTENT_BYTES_MAX
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import kinds, secrets
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
@@ -215,7 +216,7 @@ def test_what_cannot_be_kept_is_refused() -> None:
     add(world, "token")
     with pytest.raises(Conflicting, match="secret token already exists"):
         add(world, "token")
-    for data in (b"", bytes(secrets.DATA_BYTES_MAX + 1)):
+    for data in (b"", bytes(CONTENT_BYTES_MAX["secret"] + 1)):
         with pytest.raises(SpecError, match="a secret has 1 to 512000"):
             add(world, "other", data)
     add(world, "two..dots")
@@ -225,7 +226,7 @@ def test_what_cannot_be_kept_is_refused() -> None:
     add(world, "n" * 64)
     with pytest.raises(SpecError, match="a name has at most 64"):
         add(world, "n" * 65)
-    add(world, "largest", bytes(secrets.DATA_BYTES_MAX))
+    add(world, "largest", bytes(CONTENT_BYTES_MAX["secret"]))
     world.put(Config(id="", name="token", data=b"x"), "c")  # each kind has its own names
     with pytest.raises(NotFound):
         world.delete(Config(id="id-token", name="token", data=b""))

@@ -7,7 +7,7 @@ from typing import Any
 
 from swarmlet.api.convert.network import read_network_spec, write_asked, write_network
 from swarmlet.model import Network, NetworkId
-from swarmlet.stack.compose.loader import Sources
+from swarmlet.stack.compose.environment import Sources
 from swarmlet.stack.compose.translate import Stack, read_stack
 from swarmlet.stack.document import Findings, Unreadable
 from swarmlet.stack.exportnote import completed

@@ -6,7 +6,10 @@ import base64
 
 import pytest
 
-from swarmlet.stack.compose.translate import Findings, Sources, Stack, read_stack
+from swarmlet.stack.compose.environment import Sources
+from swarmlet.stack.compose.translate import Stack, read_stack
+from swarmlet.stack.document import Findings
+from tests.stack.reading import read as read_files
 
 FILE = """
 services:
@@ -41,3 +44,31 @@ def test_a_secret_that_a_build_cannot_have_is_refused(other: str, reason: str) -
     read(other, findings)
     [refusal] = findings.refusals
     assert reason in str(refusal)
+
+
+def test_an_image_is_built_after_those_that_it_may_start_from() -> None:
+    stack, said = read_files("""
+services:
+  app: {build: {additional_contexts: [a=service:tool, b=service:db, c=docker-image://x, d=./d]}}
+  side: {build: ., network_mode: "service:db"}
+  tool: {build: ., image: "me/tool:1", profiles: [build], depends_on: [side]}
+  db: {image: db}
+  other: {build: ., profiles: [build]}
+""")
+    assert [line for line in said if "--profile" not in line] == []
+    assert list(stack.builds) == ["shop_side", "shop_tool", "shop_app"]
+    assert list(stack.services) == ["shop_app", "shop_db"]
+    assert stack.builds["shop_app"]["contexts"] == [
+        "a=docker-image://me/tool:1",
+        "b=docker-image://db:latest",
+        "c=docker-image://x",
+        "d=/d",
+    ]
+
+
+@pytest.mark.parametrize(("base", "reason"), [("a", "in a circle"), ("b", "no service 'b'")])
+def test_a_base_that_cannot_be_built_is_refused(base: str, reason: str) -> None:
+    _, (said,) = read_files(
+        f"services: {{a: {{build: {{additional_contexts: [x=service:{base}]}}}}}}"
+    )
+    assert reason in said

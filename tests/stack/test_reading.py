@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 import base64
+import json
 
 import pytest
 
+from swarmlet.agent.taskconfig import config_of, users_of
+from swarmlet.agent.templates import fill_in
 from swarmlet.api.convert.network import read_network_spec
+from swarmlet.engine.spec import merge
+from swarmlet.images.config import ImageConfig
+from tests.agent.test_templates import PLACE, task
 from tests.stack.reading import container, read
 
 WEB = "services:\n  web:\n    image: nginx\n    environment:\n      A: yes\n"
@@ -102,7 +108,7 @@ HERE
         "HERE=yes",
         "LINES=one\ntwo",
         "NAME=mine",
-        "QUOTED=a\nshop",
+        "QUOTED=a\nmine",
         'RAW="kept"',
         "SINGLE=$NAME",
     ]
@@ -316,11 +322,22 @@ def test_services_that_extend_the_same_one_do_not_become_jobs_with_it() -> None:
     assert jobs == ["shop_init"]
 
 
-@pytest.mark.parametrize(("other", "is_same"), [("b", True), ("sub/b", False)])
-def test_an_included_build_is_compared_with_its_default_context(other: str, is_same: bool) -> None:
-    services = "services: {web: {build: {dockerfile: D}}}"
-    _, said = read({"p/a": f"{{include: [{other}], {services}}}", f"p/{other}": services}, "p/a")
-    assert (said == []) == is_same
+def test_a_file_may_change_and_extend_what_it_includes() -> None:
+    files = {
+        "p/a": "{include: [sub/b], services: {web: {user: me, ports: !reset [], dns: 10.0.0.2},"
+        " job: {extends: web}}}",
+        "p/sub/b": "services: {web: {build: {dockerfile: D}, ports: [80], dns: !override 10.0.0.1,"
+        " environment: [OWN]}}",
+        "p/sub/.env": "OWN=sub",
+    }
+    stack, said = read(files, "p/a")
+    assert said == []
+    for name in ("web", "job"):
+        made = container(stack, name)
+        assert (made["User"], made["Env"]) == ("me", ["OWN=sub"])
+        assert made["DNSConfig"]["Nameservers"] == ["10.0.0.1", "10.0.0.2"]
+        assert stack.services[f"shop_{name}"]["EndpointSpec"]["Ports"] == []
+        assert stack.builds[f"shop_{name}"]["context"] == "/p/sub"
 
 
 def test_a_build_keeps_its_context_unless_another_is_named() -> None:
@@ -415,3 +432,112 @@ def test_a_domain_leaves_the_host_name_that_peers_ask_for() -> None:
     stack, said = read("services: {web: {image: a, hostname: mq, domainname: a.example}}")
     made = container(stack)
     assert (made["Hostname"], made["Labels"]["swarmlet.domain"], said) == ("mq", "a.example", [])
+
+
+@pytest.mark.parametrize(
+    ("value", "wanted"),
+    {
+        "night.{{ .Suffix }}": None,
+        "{{json .}} {{ range .Items }}{{ .Node.Name }}{{ end }} {{": None,
+        '{{ with secret "db" }}{{ .Data.Task.ID }}{{ end }}': None,
+        '{"a": {{"b": 1}}} {{{x}}} {{ "a" | upper }}': None,
+        "{{.Task.Slot}}-{{ .Suffix }}": "2-{{ .Suffix }}",
+        '{{if eq .Task.Slot "2"}}{{.Node.Hostname}}{{else}}b{{end}}': "pump",
+        '{{index .Service.Labels "a"}}{{with .Task}}{{.ID}}{{end}}': "1t1",
+        '{{"{{"}}.Task.Slot}} {{`{{.Name}}`}}': "{{.Task.Slot}} {{.Name}}",
+    }.items(),
+)
+def test_only_the_swarms_own_templates_are_filled_in(value: str, wanted: str | None) -> None:
+    stack, said = read(
+        json.dumps({"services": {"web": {"image": "a", "environment": {"A": value}}}})
+    )
+    assert [line for line in said if "is not a template of the swarm" not in line] == []
+    filled = fill_in(task(*container(stack)["Env"]), PLACE)
+    assert filled.template.container.env == (f"A={wanted or value}",)
+
+
+def test_a_misspelt_template_gets_a_warning() -> None:
+    _, (said,) = read("services: {web: {image: a, environment: {A: '{{.Task.slot}}'}}}")
+    assert "A has {{.Task.slot}}, which is not a template of the swarm" in said
+
+
+@pytest.mark.parametrize(
+    ("words", "wanted"),
+    [
+        ("entrypoint: [], command: [mine]", ("mine",)),
+        ("entrypoint: ''", ("usual",)),
+        ("entrypoint: null", ("wrapper", "usual")),
+    ],
+)
+def test_an_empty_entrypoint_takes_the_images_away(words: str, wanted: tuple[str, ...]) -> None:
+    stack, said = read(f"services: {{web: {{image: a, {words}}}}}")
+    assert said == []
+    made = container(stack)
+    asked = task(command=tuple(made.get("Command", ())), args=tuple(made.get("Args", ())))
+    image = ImageConfig(architecture="", entrypoint=("wrapper",), cmd=("usual",))
+    config = merge(config_of(asked, users_of(asked.template, "")), image)
+    assert (*(config.entrypoint or ()), *(config.command or ())) == wanted
+
+
+@pytest.mark.parametrize(("mode", "kept"), [("host", [53]), ("none", [])])
+def test_ports_that_the_network_cannot_have_are_left_out(mode: str, kept: list[int]) -> None:
+    ports = "['8123:8123', '127.0.0.1:1:2', {target: 53, published: 53, mode: host}]"
+    stack, (said,) = read(f"services: {{web: {{image: a, network_mode: {mode}, ports: {ports}}}}}")
+    assert "services.web.ports: is left out" in said
+    spec = stack.services["shop_web"]
+    assert [port["TargetPort"] for port in spec["EndpointSpec"]["Ports"]] == kept
+    assert "Swarmlet" not in spec
+
+
+def test_what_compose_takes_is_taken() -> None:
+    stack, said = read(
+        {
+            "compose.yaml": "services: {web: {image: a, environment: [A=1, H=db, A=1], env_file: e,"
+            " healthcheck: {test: a, interval: 1w1.5d2h}, post_start: [{command: a, environment:"
+            " [B=2]}]}}",
+            "e": "URL=pg://${H}/shop",
+        }
+    )
+    assert said == []
+    assert container(stack)["Env"] == ["A=1", "H=db", "URL=pg://db/shop"]
+    assert container(stack)["Healthcheck"]["Interval"] == (168 + 36 + 2) * 3600 * 10**9
+    assert stack.services["shop_web"]["Swarmlet"]["PostStart"][0]["Env"] == ["B=2"]
+
+
+def test_merging_where_compose_releases_differ_or_have_no_rule() -> None:
+    first = """
+services:
+  web:
+    image: a
+    ports: [80]
+    environment: [A=1, B=1]
+    extra_hosts: ["a:10.0.0.1", "b:10.0.0.2", "c:10.0.0.3"]
+    tmpfs: /t
+    depends_on: {db: {condition: service_healthy}}
+    x-swarmlet: {offline: move, ready_check: {test: [CMD, a], retries: 2}}
+  db: {image: a}
+networks: {default: {ipam: {config: [{subnet: 10.1.0.0/24}]}}}
+"""
+    second = """
+x-closed: &closed {ports: !reset []}
+services:
+  web:
+    <<: *closed
+    environment: {A: !reset null}
+    extra_hosts: {a: !reset null, b: !override 10.0.0.9}
+    tmpfs: "/t/:size=1m"
+    depends_on: {db: {restart: true}}
+    x-swarmlet: {ready_check: {test: [CMD, b]}}
+  db:
+networks: {default: {ipam: {config: [{subnet: 10.2.0.0/24}]}}}
+"""
+    stack, said = read({"a": first, "b": second}, "a", "b")
+    assert said == []
+    spec, made = stack.services["shop_web"], container(stack)
+    assert spec["EndpointSpec"]["Ports"] == []
+    assert (made["Env"], made["Hosts"]) == (["B=1"], ["10.0.0.3 c", "10.0.0.9 b"])
+    assert [mount["TmpfsOptions"] for mount in made["Mounts"]] == [{"SizeBytes": 1 << 20}]
+    assert stack.waits["shop_web"] == {"shop_db": "service_healthy"}
+    check = {"Test": ["CMD", "b"], "Retries": 2}
+    assert spec["Swarmlet"] == {"Offline": "move", "ReadyCheck": check}
+    assert stack.networks["shop_default"]["IPAM"]["Config"] == [{"Subnet": "10.2.0.0/24"}]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmlet.stack.compose.translate import in_order
+from swarmlet.stack.compose.order import in_order
 from tests.stack.reading import read
 
 #: what stands in the file -> what is said of it
@@ -114,9 +114,3 @@ def test_all_that_is_wrong_is_said_at_once() -> None:
     assert [line.partition(": ")[0] for line in said] == [f"compose.yaml:{n}" for n in (4, 5, 6)]
     _, said = read("services:\n  web:\n    imag: a\n    ports: 1\n    deploy: {replicas: [1]}\n")
     assert [line.partition(": ")[0] for line in said] == [f"compose.yaml:{n}" for n in (3, 4, 5)]
-
-
-def test_ten_lines_cannot_ask_for_billions() -> None:
-    lines = [f"x{n}: &x{n} [{', '.join([f'*x{n - 1}'] * 10)}]" for n in range(1, 10)]
-    _, (said,) = read("\n".join(["x0: &x0 [a]", *lines]))
-    assert "values when its aliases are followed" in said

@@ -6,11 +6,13 @@ import base64
 import re
 import shlex
 from collections.abc import Callable, Mapping
+from decimal import Decimal
 from typing import Any
 
 from swarmlet.docker.units import NO, YES, parse_size
 from swarmlet.model.podnames import DOMAIN
-from swarmlet.stack.document import Items, Spot
+from swarmlet.stack.compose.braces import misspelt, quote_foreign
+from swarmlet.stack.document import Items, Spot, names_text
 from swarmlet.stack.labels import is_external, labelled, real_name
 from swarmlet.util.numerals import parse_duration
 
@@ -20,6 +22,11 @@ QUOTED = re.compile(r'''\\.|'[^']*'|"(?:\\.|[^"\\])*"''', re.DOTALL)
 #: Drivers of devices, and whose they are; BY_NAME names them as they are in the vendors' files.
 VENDORS = {"nvidia": "nvidia.com", "amd": "amd.com", "intel": "intel.com"}
 BY_NAME = "cdi"
+GPUS_MAX = 1024
+#: Characters of a command that is one text. Splitting takes a time that grows with its square.
+COMMAND_MAX = 128 << 10
+DAYS = re.compile(r"(?<![0-9.])([0-9]{1,9}(?:\.[0-9]{1,9})?)([dw])")
+HOURS = {"d": 24, "w": 7 * 24}
 
 
 def write_container(
@@ -34,12 +41,10 @@ def write_container(
     hostname, domain_label = _names(spot)
     written: dict[str, Any] = {
         "Labels": labelled(stack, spot.at("labels").pairs()) | domain_label,
-        "Command": read_command(spot.at("entrypoint")),
+        "Command": _entrypoint(spot),
         "Args": read_command(spot.at("command")),
         "Hostname": hostname,
-        "Env": sorted(
-            k if v is None else f"{k}={v}" for k, v in {**_for_runtime(spot), **environment}.items()
-        ),
+        "Env": _variables(spot, {**_for_runtime(spot), **environment}),
         "Dir": spot.at("working_dir").text(),
         "User": spot.at("user").text(),
         "Groups": spot.at("group_add").texts(),
@@ -67,6 +72,25 @@ def write_container(
     return written
 
 
+def _entrypoint(spot: Spot) -> list[str]:
+    """An empty one takes the image's away, which the API says with one empty word."""
+    given, command = spot.at("entrypoint"), spot.at("command")
+    words = read_command(given)
+    if command.is_given and not command and not any(words):
+        command.remark("is empty, so as with Docker the image's command runs; write entrypoint")
+    return words or ([""] if given.is_given else [])
+
+
+def _variables(spot: Spot, environment: Mapping[str, str | None]) -> list[str]:
+    found = []
+    for name, value in environment.items():
+        if value and (action := misspelt(value)):
+            text = f"{name} has {action}, which is not a template of the swarm and stays as it is"
+            spot.at("environment").remark(text)
+        found.append(name if value is None else f"{name}={quote_foreign(value)}")
+    return sorted(found)
+
+
 def gpus_of(spot: Spot) -> list[str]:
     """`gpus: all`, and the older way in `deploy`, as devices of the API."""
     reserved = spot.at("deploy", "resources", "reservations", "devices")
@@ -86,10 +110,17 @@ def gpus_of(spot: Spot) -> list[str]:
             one.at(key)
         count = one.at("count").text("all")
         names = one.at("device_ids").texts() or (
-            ["all"] if count in ("all", "-1") else [str(n) for n in range(one.at("count").number())]
+            ["all"] if count in ("all", "-1") else _numbered(one.at("count"))
         )
         found += names if driver.text() == BY_NAME else [f"{kind}={name}" for name in names]
     return list(dict.fromkeys(found))
+
+
+def _numbered(count: Spot) -> list[str]:
+    if count.number() > GPUS_MAX:
+        count.refuse(f"is more than {GPUS_MAX}; write all")
+        return []
+    return [str(number) for number in range(count.number())]
 
 
 def _for_runtime(spot: Spot) -> dict[str, str]:
@@ -103,7 +134,13 @@ def read_command(spot: Spot) -> list[str]:
     """A list, or one text that is split as a shell does."""
     if isinstance(spot.value, Items):
         return spot.texts()
-    return spot.read(lambda text: shlex.split(QUOTED.sub(_unescaped, text)), [])
+    return spot.read(_split, [])
+
+
+def _split(text: str) -> list[str]:
+    if len(text) > COMMAND_MAX:
+        raise ValueError(f"is longer than {COMMAND_MAX >> 10} KiB; put the script in a config")
+    return shlex.split(QUOTED.sub(_unescaped, text))
 
 
 def _unescaped(part: re.Match[str]) -> str:
@@ -114,7 +151,13 @@ def _unescaped(part: re.Match[str]) -> str:
 
 
 def duration(spot: Spot) -> int:
-    return spot.read(parse_duration, 0)
+    return spot.read(_parse_duration, 0)
+
+
+def _parse_duration(text: str) -> int:
+    """Compose has days and weeks besides Go's units."""
+    hours = DAYS.sub(lambda one: f"{Decimal(one[1]) * HOURS[one[2]]:f}h", text)
+    return parse_duration(hours)
 
 
 def _names(spot: Spot) -> tuple[str, dict[str, str]]:
@@ -166,8 +209,6 @@ def write_check(spot: Spot) -> dict[str, Any] | None:
         return None
     test = spot.at("test")
     if spot.at("disable").flag():
-        if test:
-            spot.refuse("has both test and disable; leave one out")
         return {"Test": ["NONE"]}
     words = test.texts()
     if words and not isinstance(test.value, Items):
@@ -229,7 +270,7 @@ def _files(stack: str, spot: Spot, section: Spot, kind: str) -> list[dict[str, A
         source = one.at("source").text()
         known = section.at(source)
         if known.value is None:
-            there = ", ".join(section.value or ()) or "none"
+            there = names_text(section.value)
             one.refuse(f"there is no {kind.lower()} {source!r} in the file; there are {there}")
             continue
         file = {
@@ -328,7 +369,7 @@ def _volume(stack: str, source: str, spot: Spot, volumes: Spot) -> dict[str, Any
         return {}
     known = volumes.at(source)
     if known.value is None:
-        there = ", ".join(volumes.value or ()) or "none"
+        there = names_text(volumes.value)
         spot.refuse(
             f"there is no volume {source!r} at the end of the file, where `volumes:` lists them; "
             f"there are {there}"

@@ -5,12 +5,21 @@ them. Pure.
 from __future__ import annotations
 
 import re
+from collections import ChainMap
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from typing import Any
 
-from swarmlet.stack.document import Findings, Items, Map, Path, Place, Spot, text_of
+from swarmlet.stack.document import Budget, Findings, Items, Map, Path, Place, Spot, text_of
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+#: Characters of one value with its variables filled in. No config or service can be larger.
+LENGTH_MAX = 1 << 20
+TOO_LONG = f"is longer than {LENGTH_MAX:,} characters once its variables are filled in"
+NESTING_MAX = 50
+DOLLAR, DOLLAR_OR_BRACE = re.compile(r"\$"), re.compile(r"[${}]")
+#: Blank lines and comments of an env file.
+BLANK = re.compile(r"(?:\s++|#[^\n]*+)*+")
 LONE_DOLLAR = re.compile(r"\$(?![A-Za-z_{])")
 OPERATORS = (":-", ":?", ":+", "-", "?", "+")
 KEY = re.compile(r"(?:export[ \t]+)?([\w.\-\[\]]+)[ \t]*(?:([=:])[ \t]*|(?=\n|\Z))")
@@ -29,86 +38,111 @@ def substitute(text: str, values: Mapping[str, str], unset: Callable[[str], None
 
     Raises ValueError.
     """
-    made, rest = _until(text, values, unset, closing=False)
-    assert not rest
-    return made
+    return _Substitution(text, values, unset).run() if "$" in text else text
 
 
-def _until(
-    text: str, values: Mapping[str, str], unset: Callable[[str], None], *, closing: bool
-) -> tuple[str, str]:
-    """What stands before the end, or before the brace that closes; and what follows."""
-    made, opened = "", 0
-    while text:
-        mark = re.search(r"[${}]" if closing else r"\$", text)
-        if mark is None:
-            break
-        made, text = made + text[: mark.start()], text[mark.end() :]
-        if mark[0] == "{":
-            # A default may be a template or JSON. A brace without its partner is a mere character.
-            made, opened = made + "{", opened + _is_paired(text, opened)
-        elif mark[0] == "}":
-            if not opened:
-                return made, text
-            made, opened = made + "}", opened - 1
-        elif text.startswith("$"):
-            made, text = f"{made}$", text[1:]
-        elif text.startswith("{"):
-            value, text = _braced(text[1:], values, unset)
-            made += value
-        elif name := NAME.match(text):
-            if name[0] not in values:
-                unset(name[0])
-            made, text = made + values.get(name[0], ""), text[name.end() :]
-        else:
-            made += "$"  # as with Compose: `^/shop$`, `$(date)`
-    if closing:
-        raise ValueError("${ is not closed with }")
-    return made + text, ""
+class _Substitution:
+    """Reads one text from left to right, once."""
+
+    def __init__(self, text: str, values: Mapping[str, str], unset: Callable[[str], None]) -> None:
+        self._text = text
+        self._values = values
+        self._unset = unset
+        self._at = 0
+        self._parts: list[str] = []
+        self._length = 0
+
+    def run(self) -> str:
+        if len(self._text) > 2 * LENGTH_MAX:  # each `$` of a result may be written as two
+            raise ValueError(TOO_LONG)
+        self._word(0, is_used=True)
+        return "".join(self._parts)
+
+    def _add(self, part: str, is_used: bool) -> None:
+        if is_used:
+            self._length += len(part)
+            if self._length > LENGTH_MAX:
+                raise ValueError(TOO_LONG)
+            self._parts.append(part)
+
+    def _word(self, depth: int, *, is_used: bool) -> None:
+        """Read to the end of the text, or within *depth* variables to the brace that closes one.
+
+        A default that is not used adds nothing, and may name variables that are not set.
+        """
+        if depth > NESTING_MAX:
+            raise ValueError(f"has variables within variables more than {NESTING_MAX} deep")
+        text, opened = self._text, 0
+        while mark := (DOLLAR_OR_BRACE if depth else DOLLAR).search(text, self._at):
+            self._add(text[self._at : mark.start()], is_used)
+            self._at = mark.end()
+            if mark[0] == "$":
+                self._dollar(depth, is_used)
+                continue
+            if mark[0] == "{":
+                # A default may be a template or JSON. A brace without its partner is a character.
+                opened += self._closed_after[mark.start()] >= opened + 2
+            elif opened:
+                opened -= 1
+            else:
+                return
+            self._add(mark[0], is_used)
+        if depth:
+            raise ValueError("${ is not closed with }")
+        self._add(text[self._at :], is_used)
+
+    @cached_property
+    def _closed_after(self) -> dict[int, int]:
+        """For the position of each `{`, how many open braces the text after it closes."""
+        found, closed = {}, 0
+        for at in reversed([brace.start() for brace in re.finditer("[{}]", self._text)]):
+            if self._text[at] == "}":
+                closed += 1
+            else:
+                found[at], closed = closed, max(closed - 1, 0)
+        return found
+
+    def _dollar(self, depth: int, is_used: bool) -> None:
+        if self._text.startswith("{", self._at):
+            self._at += 1
+            self._braced(depth, is_used)
+        elif name := NAME.match(self._text, self._at):
+            self._at = name.end()
+            self._variable(name[0], is_used)
+        else:  # `$$`, or as with Compose a lone one: `^/shop$`, `$(date)`
+            self._at += self._text.startswith("$", self._at)
+            self._add("$", is_used)
+
+    def _variable(self, name: str, is_used: bool) -> None:
+        if is_used and name not in self._values:
+            self._unset(name)
+        self._add(self._values.get(name, ""), is_used)
+
+    def _braced(self, depth: int, is_used: bool) -> None:
+        text = self._text
+        if (found := NAME.match(text, self._at)) is None:
+            rest = text[self._at : self._at + 10]
+            raise ValueError(f"${{{rest} is not a variable; write $${{ for the two signs")
+        name, rest = found[0], text[found.end() : found.end() + 10]
+        operator = next((op for op in ("}", *OPERATORS) if rest.startswith(op)), "")
+        if not operator:
+            raise ValueError(f"${{{name}{rest}: after the name comes }} or one of {OPERATORS}")
+        self._at = found.end() + len(operator)
+        if operator == "}":
+            self._variable(name, is_used)
+            return
+        value, first = self._values.get(name), len(self._parts)
+        is_there = value is not None if len(operator) == 1 else bool(value)
+        self._word(depth + 1, is_used=is_used and is_there == (operator[-1] == "+"))
+        if is_there and operator[-1] != "+":
+            self._add(value or "", is_used)
+        elif is_used and operator[-1] == "?":
+            why = "".join(self._parts[first:])
+            raise Missing(f"the variable {name} is missing" + (f": {why}" if why else ""))
 
 
-def _is_paired(text: str, opened: int) -> bool:
-    """Whether *text* closes the brace before it, so many *opened* before that, and the variable."""
-    depth = opened + 2
-    for brace in re.finditer("[{}]", text):
-        depth += 1 if brace[0] == "{" else -1
-        if not depth:
-            return True
-    return False
-
-
-def _unused(_name: str) -> None:
-    """In the place of *unset* within a default that is not used: there nothing is missing."""
-
-
-def _braced(text: str, values: Mapping[str, str], unset: Callable[[str], None]) -> tuple[str, str]:
-    found = NAME.match(text)
-    if found is None:
-        raise ValueError(f"${{{text[:10]} is not a variable; write $${{ for the two signs")
-    name, text = found[0], text[found.end() :]
-    value = values.get(name)
-    if text.startswith("}"):
-        if value is None:
-            unset(name)
-        return value or "", text[1:]
-    operator = next((op for op in OPERATORS if text.startswith(op)), "")
-    if not operator:
-        raise ValueError(f"${{{name}{text[:10]}: after the name comes }} or one of {OPERATORS}")
-    is_there = value is not None if len(operator) == 1 else bool(value)
-    # What is not used may have variables that are not set.
-    is_used = is_there == (operator[-1] == "+")
-    word, text = _until(text[len(operator) :], values, unset if is_used else _unused, closing=True)
-    if operator[-1] == "+":
-        return word if is_there else "", text
-    if is_there:
-        return value or "", text
-    if operator[-1] == "?" and unset is not _unused:
-        raise Missing(f"the variable {name} is missing" + (f": {word}" if word else ""))
-    return word, text
-
-
-def interpolate(tree: Any, values: Mapping[str, str], findings: Findings) -> Any:
-    """The tree with the values in its texts. Keys stay as they are."""
+def interpolate(tree: Any, values: Mapping[str, str], findings: Findings, budget: Budget) -> Any:
+    """The tree with the values in its texts. Keys stay as they are. Raises Unreadable."""
 
     def fill(value: Any, path: Path, place: Place) -> Any:
         match value:
@@ -118,7 +152,6 @@ def interpolate(tree: Any, values: Mapping[str, str], findings: Findings) -> Any
                 made = Items(place=value.place)
                 for number, (one, at) in enumerate(value.placed()):
                     made.add(fill(one, (*path, number), at), at)
-                made.replaces = value.replaces
                 return made
             case str() if "$" in value:
                 spot = Spot(value, findings, path, place)
@@ -126,10 +159,14 @@ def interpolate(tree: Any, values: Mapping[str, str], findings: Findings) -> Any
                 def unset(name: str) -> None:
                     spot.remark(f"the variable {name} is not set, and taken as empty")
 
+                budget.spend(place, value.count("$"))
                 try:
-                    return substitute(value, values, unset)
+                    filled = substitute(value, values, unset)
                 except ValueError as exc:
                     spot.refuse(str(exc))
+                    filled = value
+                budget.spend(place, 0, max(len(filled) - len(value), 0))
+                return filled
         return value
 
     return fill(tree, (), getattr(tree, "place", Place("", 0)))
@@ -140,19 +177,27 @@ def read_variables(
     known: Mapping[str, str],
     earlier: Mapping[str, str] | None = None,
     remark: Callable[[str], None] = lambda _: None,
+    spend: Callable[[int, int], None] = lambda _values, _characters: None,
 ) -> dict[str, str]:
     """A `.env` file: `KEY=value`, quotes, comments, `export`, lines that go on within quotes.
 
     *known* has the variables of the surroundings, which values may name, and which a key alone
     takes its value from. Values may also name those of *earlier* files. *remark* hears of values
-    that lose a part. Raises ValueError with the line.
+    that lose a part, and *spend* of the size of each. Raises ValueError with the line.
     """
     found: dict[str, str] = {}
+    layers: list[Any] = [known, found, earlier or {}]
+    values = ChainMap(*layers)
     at = 0
+
+    def failure(start: int, reason: object) -> ValueError:
+        return ValueError(f"line {text.count('\n', 0, start) + 1}: {reason}")
 
     def expand(name: str, value: str) -> str:
         unset: list[str] = []
-        made = substitute(value, {**(earlier or {}), **found, **known}, unset.append)
+        spend(value.count("$"), 0)
+        made = substitute(value, values, unset.append)
+        spend(0, len(made))
         if unset and LONE_DOLLAR.search(value.replace("$$", "")):
             return value  # a password's hash, as `$2y$10$abc`, which `docker stack` leaves alone
         if unset:  # which one is not said: it may be the end of a password
@@ -162,18 +207,11 @@ def read_variables(
             )
         return made
 
-    while at < len(text):
-        if text[at].isspace():
-            at += 1
-            continue
-        end = _line_end(text, at)
-        if text[at] == "#":
-            at = end
-            continue
-        line = text.count("\n", 0, at) + 1
-        key = KEY.match(text, at)
+    while (start := _after_blanks(text, at)) < len(text):
+        spend(1, 0)
+        key = KEY.match(text, start)
         if key is None:
-            raise ValueError(f"line {line}: {text[at:end][:40]!r} is not KEY=value")
+            raise failure(start, f"{text[start : _line_end(text, start)][:40]!r} is not KEY=value")
         name, at = key[1], key.end()
         if not key[2]:
             if name in known:
@@ -182,7 +220,7 @@ def read_variables(
         quote = text[at : at + 1]
         try:
             if quote in ('"', "'") and quote:
-                closing = re.compile(rf"(?:[^{quote}\\]|\\.)*{quote}", re.DOTALL)
+                closing = re.compile(rf"(?:[^{quote}\\]|\\.)*+{quote}", re.DOTALL)
                 if (quoted := closing.match(text, at + 1)) is None:
                     raise ValueError(f"the quote {quote} is not closed")
                 value, at = quoted[0][:-1], quoted.end()
@@ -195,8 +233,13 @@ def read_variables(
                 value, at = text[key.end(2) : end], end  # a comment has a blank before it
                 found[name] = expand(name, re.split(r"\s#", value, maxsplit=1)[0].strip())
         except ValueError as exc:
-            raise ValueError(f"line {line}: {exc}") from None
+            raise failure(start, exc) from None
     return found
+
+
+def _after_blanks(text: str, at: int) -> int:
+    blanks = BLANK.match(text, at)
+    return blanks.end() if blanks else at
 
 
 def _line_end(text: str, at: int) -> int:

@@ -12,9 +12,10 @@ from collections.abc import Callable
 from typing import Any
 
 from swarmlet.docker.parsing import parse_publish
-from swarmlet.stack.document import Findings, Items, Map, Place, Spot, text_of
+from swarmlet.stack.document import Budget, Findings, Items, Map, Place, Spot, text_of
+from swarmlet.stack.sidecars import SERVICE
 
-REMOTE = re.compile(r"[a-z+]+://|git@|github\.com/")
+REMOTE = re.compile(r"[a-z+-]+://|git@|github\.com/")
 #: Modes of `source:target:mode`.
 BIND_PROPAGATIONS = ("shared", "slave", "private", "rshared", "rslave", "rprivate")
 #: What starts a path of the host, and not the name of a volume.
@@ -31,7 +32,10 @@ class Folder:
     *filled* a text with variables stays as it is: what it means is not known yet.
     """
 
-    def __init__(self, path: str, home: str, mounted: set[str], filled: bool = True) -> None:
+    def __init__(
+        self, path: str, home: str, mounted: set[str], budget: Budget, filled: bool = True
+    ) -> None:
+        self.budget = budget
         self.path = path
         self.home = home
         self.mounted = mounted
@@ -106,7 +110,6 @@ def as_pairs(value: Any, place: Place) -> Any:
     for text, at in value.placed():
         name, equals, rest = text_of(text).partition("=")
         made.put(name, rest if equals else None, at)
-    made.replaces = value.replaces
     return made
 
 
@@ -121,7 +124,6 @@ def _as_keys(value: Any, place: Place, default: Callable[[], Any] = lambda: None
     made = Map(place=place)
     for name, at in value.placed():
         made.put(text_of(name), default(), at)
-    made.replaces = value.replaces
     return made
 
 
@@ -135,7 +137,9 @@ def _ports(value: Items, spot: Spot, folder: Folder) -> Items:
         if isinstance(one, Map):
             return _port_range(one, place, at)
         # Docker's words for a port: 8080:80 with a protocol, and nothing of --publish's long form.
-        return at.read(lambda text: [_port(port, place) for port in parse_publish(text)], [])
+        ports: list[dict[str, Any]] = at.read(lambda text: list(parse_publish(text)), [])
+        folder.budget.spend(place, len(ports))  # a range is an entry for each of its ports
+        return [_port(port, place) for port in ports]
 
     return value.mapped(change)
 
@@ -235,7 +239,10 @@ def _build(value: Any, spot: Spot, folder: Folder) -> Map:
             return folder.join(text_of(one))
         if key == "additional_contexts":
             pairs = as_pairs(one, at)
-            return pairs.mapped(lambda _, path, __: folder.join(text_of(path)))
+            return pairs.mapped(lambda _, path, __: _context(text_of(path), folder))
+        if key == "ssh" and isinstance(one, Map):
+            agents = (f"{name}={path}" if path else name for name, path in one.items())
+            return Items(agents, at)
         if key == "extra_hosts":
             return _hosts(one, spot.at(key), folder)
         return _files(one, spot, folder) if key == "secrets" else one
@@ -243,8 +250,20 @@ def _build(value: Any, spot: Spot, folder: Folder) -> Map:
     return build.mapped(change)
 
 
+def _context(text: str, folder: Folder) -> str:
+    return text if text.startswith(SERVICE) else folder.join(text)
+
+
+def _hooks(value: Items, _: Spot, __: Folder) -> Items:
+    def change(key: str, one: Any, at: Place) -> Any:
+        return as_pairs(one, at) if key == "environment" else one
+
+    return value.mapped(lambda hook, _: [hook.mapped(change)])
+
+
 def _depends_on(value: Any, spot: Spot, _: Folder) -> Any:
-    return _as_keys(value, spot.place, lambda: Map({"condition": "service_started"}, spot.place))
+    usual = {"condition": "service_started", "required": True}
+    return _as_keys(value, spot.place, lambda: Map(usual, spot.place))
 
 
 def _networks(value: Any, spot: Spot, _: Folder) -> Any:
@@ -262,6 +281,7 @@ def _hosts(value: Any, spot: Spot, _: Folder) -> Any:
     """`name: address` and `name=address` as a list of `name:address`."""
     if isinstance(value, Map):
         made = Items(place=spot.place)
+        made.cleared = value.cleared
         for name, addresses in value.items():
             for address in addresses if isinstance(addresses, list) else [addresses]:
                 made.add(f"{name}:{text_of(address)}", value.place_of(name))
@@ -286,4 +306,6 @@ HANDLERS: dict[str, Callable[[Any, Spot, Folder], Any]] = {
     "extends": _extends,
     "extra_hosts": _hosts,
     "deploy": _deploy,
+    "post_start": _hooks,
+    "pre_stop": _hooks,
 }

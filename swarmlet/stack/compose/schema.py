@@ -10,12 +10,12 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from importlib.resources import files
-from typing import Any
+from typing import Any, NamedTuple
 
 from jsonschema import Draft202012Validator
 from jsonschema.exceptions import ValidationError
 
-from swarmlet.stack.document import Findings, Map, Spot, text_of
+from swarmlet.stack.document import Finding, Findings, Map, Spot, text_of
 
 KINDS = {
     "object": "a map",
@@ -33,26 +33,82 @@ ALIKE = 0.6
 
 @lru_cache(1)
 def _validator() -> Draft202012Validator:
-    schema = json.loads(files(__package__).joinpath("compose-spec.json").read_bytes())
-    return Draft202012Validator(schema)
+    def allow_repeats(rule: dict[str, Any]) -> dict[str, Any]:
+        """An entry that stands twice in a list counts once (merging.py)."""
+        rule.pop("uniqueItems", None)
+        return rule
+
+    data = files(__package__).joinpath("compose-spec.json").read_bytes()
+    return Draft202012Validator(json.loads(data, object_hook=allow_repeats))
 
 
-def check(tree: Map, findings: Findings) -> bool:
-    """Find all that the schema does not allow.
+class Gap(NamedTuple):
+    """A value that a file lacks or has as null. That is wrong unless another file gives it."""
+
+    path: tuple[str, ...]
+    finding: Finding
+
+    def is_filled(self, tree: Any) -> bool:
+        for key in self.path:
+            tree = tree.get(key) if isinstance(tree, Map) else None
+        return tree is not None
+
+
+def check(tree: Map, findings: Findings, gaps: list[Gap]) -> bool:
+    """Find all that the schema does not allow. Nulls that are *gaps* are taken out of *tree*.
 
     Return whether the known keys have the forms that they may have: others do not keep from reading
     on, for a person wants to hear of everything at once.
     """
     root = Spot(tree, findings, (), tree.place)
-    errors = list(_validator().iter_errors(tree))
-    for error in errors:
-        _explain(error, _spot(root, error.absolute_path))
-    return all(error.validator in UNKNOWN_KEYS for error in errors)
+    is_usable = True
+    nulls: list[tuple[Map, str]] = []
+    for first in _validator().iter_errors(tree):
+        for error, spot in _causes(first, _spot(root, first.absolute_path)):
+            if not (paths := _missing(error, spot)):
+                _explain(error, spot)
+                is_usable &= first.validator in UNKNOWN_KEYS
+                continue
+            own = Findings()
+            _explain(error, Spot(spot.value, own, spot.path, spot.place))
+            gaps += (Gap(path, own.found[0]) for path in paths)
+            if spot.value is None:
+                nulls.append((_spot(root, spot.path[:-1]).value, paths[0][-1]))
+    for parent, key in nulls:
+        parent.pop(key, None)
+    return is_usable
+
+
+def _missing(error: ValidationError, spot: Spot) -> list[tuple[str, ...]]:
+    """The paths of the values whose absence is all that *error* is about, if merging can add them.
+
+    It cannot within a list, whose entries are replaced as a whole, nor in `extends`.
+    """
+    path = tuple(part for part in spot.path if isinstance(part, str))
+    if path != spot.path or path[2:3] == ("extends",):
+        return []
+    if error.validator == "required":
+        names: Any = error.validator_value
+        return [(*path, name) for name in names if name not in spot.value]
+    return [path] if spot.value is None else []
+
+
+def _causes(error: ValidationError, spot: Spot) -> Iterator[tuple[ValidationError, Spot]]:
+    if error.validator in ("anyOf", "oneOf"):
+        for inner in _likely(error):
+            yield from _causes(inner, _spot(spot, inner.relative_path))
+    else:
+        yield error, spot
 
 
 def _spot(root: Spot, path: Iterable[str | int]) -> Spot:
     for part in path:
-        root = list(root.each())[part] if isinstance(part, int) else root.at(part)
+        if isinstance(part, int):
+            root = Spot(
+                root.value[part], root.findings, (*root.path, part), root.value.places[part]
+            )
+        else:
+            root = root.at(part)
     return root
 
 
@@ -67,9 +123,6 @@ def _explain(error: ValidationError, spot: Spot) -> None:
             for key in value:
                 if key not in known and not key.startswith("x-"):
                     _refuse_key(spot.at(key), key, known, patterns)
-        case "anyOf" | "oneOf":
-            for inner in _likely(error):
-                _explain(inner, _spot(spot, inner.relative_path))
         case "type":
             wanted = [rule] if isinstance(rule, str) else list(rule)
             spot.refuse(f"must be {_words(wanted)}, not {_kind(value)}")
@@ -79,9 +132,6 @@ def _explain(error: ValidationError, spot: Spot) -> None:
         case "required":
             missing = [name for name in rule if name not in value]
             spot.refuse(f"{' and '.join(missing)} is missing")
-        case "uniqueItems":
-            twice = {text_of(one) for one in value if value.count(one) > 1}
-            spot.refuse(f"has {', '.join(sorted(twice))} twice")
         case "format":
             spot.refuse(f"{text_of(value)!r} is not a {rule}")
         case _:

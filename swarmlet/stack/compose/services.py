@@ -22,7 +22,7 @@ from swarmlet.stack.compose.container import (
     write_check,
     write_container,
 )
-from swarmlet.stack.document import Map, Spot, text_of
+from swarmlet.stack.document import Map, Spot, names_text, text_of
 from swarmlet.stack.labels import DEFAULT, IMAGE, labelled, real_name, scoped, tagged
 from swarmlet.stack.sidecars import CONTAINER, SERVICE, SHARED
 
@@ -219,6 +219,7 @@ def write_service(
             "Name": logging.at("driver").text(),
             "Options": logging.at("options").pairs(),
         }
+    ports = _publishable(spot.at("ports"), {one["Target"] for one in task["Networks"]})
     spec: dict[str, Any] = {
         "Name": scoped(stack, name),
         "Labels": {**labelled(stack, deploy.at("labels").pairs()), IMAGE: image},
@@ -226,13 +227,13 @@ def write_service(
         "Mode": _mode(spot, deploy),
         "EndpointSpec": {
             "Mode": deploy.at("endpoint_mode").text().lower(),
-            "Ports": _ports(spot.at("ports")),
+            "Ports": _ports(ports),
         },
     }
     for key, field in (("update_config", "UpdateConfig"), ("rollback_config", "RollbackConfig")):
         if deploy.at(key).is_given:
             spec[field] = _update(deploy.at(key))
-    if own := _extension(spot):
+    if own := _extension(spot, ports):
         spec["Swarmlet"] = own
     tell_own_name(spot, spec)
     return spec
@@ -387,7 +388,7 @@ def _networks(stack: str, name: str, spot: Spot, networks: Spot) -> list[dict[st
     for network, own in given.items():
         known = networks.at(network)
         if known.value is None and network != DEFAULT:
-            there = ", ".join(networks.value or ()) or "none"
+            there = names_text(networks.value)
             own.refuse(f"there is no network {network!r} in the file; there are {there}")
         for key, advice in REFUSED_ATTACHED.items():
             if own.at(key):
@@ -408,9 +409,29 @@ def _networks(stack: str, name: str, spot: Spot, networks: Spot) -> list[dict[st
     return sorted(found, key=lambda entry: str(entry["Target"]))
 
 
-def _ports(spot: Spot) -> list[dict[str, Any]]:
+def _publishable(ports: Spot, networks: Collection[str]) -> list[Spot]:
+    """The ports that can be published on *networks*. As on one host, the others are left out."""
+    if HOST not in networks and "none" not in networks:
+        return list(ports.each())
+
+    def only_reserves(port: Spot) -> bool:
+        """Such a port keeps two tasks that listen at it on different nodes."""
+        is_same = port.at("published").number() in (0, port.at("target").number())
+        return port.at("mode").text() == HOST and is_same and not port.at("host_ip")
+
+    kept = [port for port in ports.each() if HOST in networks and only_reserves(port)]
+    if len(kept) < len(ports.value or ()):
+        ports.remark(
+            "is left out: on the host's network the ports that the program listens at are open"
+            if HOST in networks
+            else "is left out: a task without a network has no ports"
+        )
+    return kept
+
+
+def _ports(ports: list[Spot]) -> list[dict[str, Any]]:
     found = []
-    for port in spot.each():
+    for port in ports:
         written = {
             "Name": port.at("name").text(),
             "Protocol": port.at("protocol").text("tcp"),
@@ -430,7 +451,7 @@ def _ports(spot: Spot) -> list[dict[str, Any]]:
     )
 
 
-def _extension(spot: Spot) -> dict[str, Any]:
+def _extension(spot: Spot, ports: list[Spot]) -> dict[str, Any]:
     """What Docker's swarm has no word for."""
     policy = spot.at("pull_policy").text()
     policy = PULL.get(policy, policy)
@@ -448,7 +469,7 @@ def _extension(spot: Spot) -> dict[str, Any]:
             "Protocol": port.at("protocol").text("tcp"),
             "IP": port.at("host_ip").text(),
         }
-        for port in spot.at("ports").each()
+        for port in ports
         if port.at("host_ip").text() not in ("", "0.0.0.0")
     ]
     written: dict[str, Any] = {

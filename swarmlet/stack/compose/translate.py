@@ -5,20 +5,20 @@ Pure but for the files that *sources* reads.
 
 from __future__ import annotations
 
-import posixpath
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.docker.parsing import parse_env_file
-from swarmlet.files.textfiles import decode
 from swarmlet.model.networkoptions import LAN_MODES
+from swarmlet.stack.compose.builds import write_builds
 from swarmlet.stack.compose.container import encode
-from swarmlet.stack.compose.interpolation import read_variables
-from swarmlet.stack.compose.loader import Project, Sources, load, merge
-from swarmlet.stack.compose.services import REFUSED_SECTIONS, asks_for_the_usual, write_service
-from swarmlet.stack.document import Findings, Map, Place, Spot, text_of
+from swarmlet.stack.compose.contents import content_of, environment_of, labels_of
+from swarmlet.stack.compose.environment import Sources
+from swarmlet.stack.compose.loader import Project, load
+from swarmlet.stack.compose.merging import merge
+from swarmlet.stack.compose.order import in_order
+from swarmlet.stack.compose.services import REFUSED_SECTIONS, write_service
+from swarmlet.stack.document import Findings, Map, Spot, names_text
 from swarmlet.stack.exportnote import NOT_OURS, SECTION, read_remainder, with_remainder
 from swarmlet.stack.labels import DEFAULT, is_external, labelled, real_name
 from swarmlet.stack.sidecars import (
@@ -96,19 +96,17 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
         if short.startswith("x-") and not (spot.at("image") or spot.at("build")):
             del root.at("services").value[short]  # not a service: it only holds an anchor
     _make_jobs(root.at("services"))
-    services, builds, waits = {}, {}, {}
+    services, waits = {}, {}
     used: dict[str, None] = {}
     partners: dict[str, str] = {}  # service -> the one in whose tasks it lives
     for short, spot in root.at("services").entries():
         if partner := partner_of(spot, root.at("services")):
             partners[short] = partner
-        variables = _environment(spot, project.sources)
+        variables = environment_of(spot, project.sources)
         if spot.at("label_file"):
-            spot.value["labels"] = _labels(spot, project.sources)
+            spot.value["labels"] = labels_of(spot, project.sources)
         spec = write_service(name, short, spot, root, variables)
         services[spec["Name"]] = spec
-        if spot.at("build"):
-            builds[spec["Name"]] = _build(spot, spec, project.sources, root)
         waits[spec["Name"]] = _waits(name, spot, root.at("services"))
         if not spot.at("network_mode") or spot.at("network_mode").text() in ("bridge", "default"):
             used |= dict.fromkeys(spot.at("networks").value or [DEFAULT])
@@ -130,9 +128,7 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
     if not services and not findings.refusals:
         root.refuse("has no services; write them below `services:`")
     _check_order(waits, root.at("services"), name)
-    # An image may be the base of one that depends on its service.
-    with suppress(ValueError):  # a circle, which is refused
-        builds = {full: builds[full] for full in in_order(waits) if full in builds} | builds
+    builds = write_builds(name, project, root)
     bound = [full for full, spec in services.items() if _binds(spec, project)]
     stack = _with_remainders(Stack(name, services, builds=builds, waits=waits, bound=bound), root)
     tasks = [spec["TaskTemplate"] for spec in stack.services.values()]
@@ -232,47 +228,6 @@ def _make_jobs(services: Spot) -> None:
                 other.remark(f"runs once, as a job, for {name} waits until it has ended")
 
 
-def _environment(spot: Spot, sources: Sources) -> dict[str, str | None]:
-    """env_file, and `environment` over it."""
-    found: dict[str, str] = {}
-    for one in spot.at("env_file").each():
-        path = one.at("path").text()
-        try:
-            text = decode(sources.read(path))
-            if one.at("format").text() == "raw":
-                pairs = parse_env_file(text.split("\n"), dict(sources.variables))
-                found |= dict(pair.split("=", 1) for pair in pairs)
-            else:
-                found |= read_variables(text, sources.variables, found, one.remark)
-        except OSError as exc:
-            if one.at("required").flag(True):
-                one.refuse(f"{path}: {exc.strerror}")
-        except ValueError as exc:
-            one.refuse(f"{path}: {exc}")
-    return {**found, **_with_values(spot.at("environment"), sources)}
-
-
-def _with_values(spot: Spot, sources: Sources) -> dict[str, str | None]:
-    """The variables at *spot*; a name alone has the value that it has here."""
-    return {
-        key: sources.variables.get(key) if value is None else text_of(value)
-        for key, value in (spot.value or {}).items()
-    }
-
-
-def _labels(spot: Spot, sources: Sources) -> dict[str, str]:
-    """label_file, and `labels` over it."""
-    found: dict[str, str] = {}
-    for one in spot.at("label_file").each():
-        try:
-            found |= read_variables(decode(sources.read(one.text())), {}, found, one.remark)
-        except OSError as exc:
-            one.refuse(f"{one.text()}: {exc.strerror}")
-        except ValueError as exc:
-            one.refuse(f"{one.text()}: {exc}")
-    return {**found, **spot.at("labels").pairs()}
-
-
 def _add_links(spot: Spot, stack: str, services: Mapping[str, Document]) -> None:
     """`links: [db:database]`: the other service gets the name, in all its networks."""
     for link in spot.at("links").each():
@@ -290,7 +245,7 @@ def _waits(stack: str, spot: Spot, services: Spot) -> dict[str, str]:
         condition = one.at("condition").text(STARTED)
         if services.at(short).value is None:
             if one.at("required").flag(True):
-                text = f"there is no service {short!r}; there are {', '.join(services.value or ())}"
+                text = f"there is no service {short!r}; there are {names_text(services.value)}"
                 if condition == STARTED:  # files of Docker's swarm name those of other stacks
                     one.remark(f"is left out: {text}")
                 else:
@@ -317,19 +272,6 @@ def _check_order(waits: dict[str, dict[str, str]], services: Spot, stack: str) -
         spot.remark("waits for itself by depends_on, so all are created in the order of the file")
         for others in waits.values():
             others.clear()
-
-
-def in_order(waits: Mapping[str, Mapping[str, str]]) -> list[str]:
-    """The services, each after those that it waits for. Raises ValueError: the name in a circle."""
-    done: list[str] = []
-    left = list(waits)
-    while left:
-        ready = [name for name in left if all(other in done for other in waits[name])]
-        if not ready:
-            raise ValueError(left[0])
-        done += ready
-        left = [name for name in left if name not in ready]
-    return done
 
 
 def _network(stack: str, name: str, spot: Spot) -> Document:
@@ -377,7 +319,7 @@ def _payload(kind: str, stack: str, name: str, spot: Spot, sources: Sources) -> 
     written: Document = {"Name": name, "Labels": labelled(stack, spot.at("labels").pairs())}
     if spot.at("template_driver"):
         written["Templating"] = {"Name": spot.at("template_driver").text()}
-    data = _content(spot, sources)
+    data = content_of(spot, sources)
     if not data and not spot.findings.refusals:
         if kind == "config":
             spot.remark("is empty; the swarm keeps no empty config, so it gets an empty line")
@@ -385,78 +327,3 @@ def _payload(kind: str, stack: str, name: str, spot: Spot, sources: Sources) -> 
         else:  # an empty line could become a password
             spot.remark("is empty, so it cannot be created; if it exists, it keeps its content")
     return {**written, "Data": data}
-
-
-def _content(spot: Spot, sources: Sources) -> str:
-    """Of a secret or config, in base 64."""
-    given = [key for key in ("file", "environment", "content") if spot.at(key).is_given]
-    if len(given) != 1:
-        spot.refuse("needs one of file, environment and content, or external: true")
-        return ""
-    one = spot.at(given[0])
-    data = one.text().encode()
-    if given == ["environment"]:
-        if one.text() not in sources.variables:
-            one.refuse(f"the variable {one.text()} is not set")
-        data = sources.variables.get(one.text(), "").encode(errors="surrogateescape")
-    elif given == ["file"]:
-        try:
-            data = sources.read(one.text())
-        except OSError as exc:
-            one.refuse(f"{one.text()}: {exc.strerror}")
-    return encode(data)
-
-
-def _build(spot: Spot, spec: Document, sources: Sources, root: Spot) -> Document:
-    """The options of `swarmlet build`."""
-    build = spot.at("build")
-    advice = {
-        "isolation": "exists on Windows only",
-        "privileged": "write RUN --security=insecure for the step that needs it",
-        "entitlements": "write `swarmlet build --allow` yourself for such an image",
-    }
-    for key, text in advice.items():
-        asked = build.at(key)
-        if asked and asked.value is not False and not asks_for_the_usual(key, asked.value):
-            asked.refuse(text)
-    arguments = _with_values(build.at("args"), sources)
-    context, dockerfile = build.at("context").text(), build.at("dockerfile").text()
-    if dockerfile and context.startswith("/"):  # of a URL it is a path in the repository
-        dockerfile = posixpath.join(context, dockerfile)
-    return {
-        "context": context,
-        "dockerfile": dockerfile,
-        "inline": build.at("dockerfile_inline").text(),
-        "names": [spec["TaskTemplate"]["ContainerSpec"]["Image"], *build.at("tags").texts()],
-        "target": build.at("target").text(),
-        "arguments": [f"{key}={value}" for key, value in arguments.items() if value is not None],
-        "labels": [f"{key}={value}" for key, value in build.at("labels").pairs().items()],
-        "hosts": build.at("extra_hosts").texts(),
-        "network": build.at("network").text(),
-        "shm_size": build.at("shm_size").text(),
-        "no_cache": build.at("no_cache").flag(),
-        "stages": build.at("no_cache_filter").texts(),
-        "pull": build.at("pull").flag(),
-        "platforms": build.at("platforms").texts(),
-        "contexts": [f"{k}={v}" for k, v in build.at("additional_contexts").pairs().items()],
-        "caches": build.at("cache_from").texts(),
-        "targets": build.at("cache_to").texts(),
-        "stack_secrets": dict(_build_secret(s, root, sources) for s in build.at("secrets").each()),
-        "agents": [text_of(one) for one in build.at("ssh").texts()],
-    }
-
-
-def _build_secret(one: Spot, root: Spot, sources: Sources) -> tuple[str, str]:
-    """Its id in the Dockerfile, and its content in base 64."""
-    source = one.at("source").text()
-    defined, content = root.at("secrets").at(source), ""
-    if not defined.is_given:
-        one.refuse(f"the secret {source} is not defined below `secrets:`")
-    elif is_external(defined):
-        one.refuse(f"a build cannot read the swarm's secret {source}; give it a file or variable")
-    else:
-        content = _content(defined, sources)
-    return one.at("target").text(source), content
-
-
-__all__ = ["Findings", "Map", "Place", "Sources", "Stack", "in_order", "read_stack", "write_stack"]
