@@ -72,17 +72,23 @@ def as_sidecar(name: str, task: Document, own: Document) -> Document:
     }
 
 
-def partner_of(spot: Spot, services: Spot) -> str:
-    """The service of a Compose file whose network the one at *spot* shares; "" if it has its own.
+def find_partners(services: Spot) -> dict[str, str]:
+    """For each service of a Compose file that shares the network of another, the name of that one.
 
     `network_mode: service:vpn`, also of one that shares that of a third.
     """
+    named = {one.at("container_name").text(): short for short, one in services.entries()}
+    found = {short: _partner_of(one, services, named) for short, one in services.entries()}
+    return {short: partner for short, partner in found.items() if partner}
+
+
+def _partner_of(spot: Spot, services: Spot, named: Mapping[str, str]) -> str:
+    """*named* has the services by their `container_name`."""
     seen: list[str] = []
     while True:
         mode = spot.at("network_mode")
         kind, _, name = mode.text().partition(":")
         if f"{kind}:" == CONTAINER:
-            named = {one.at("container_name").text(): short for short, one in services.entries()}
             name = named.get(name, name)
         elif f"{kind}:" != SERVICE:
             return seen[-1] if seen else ""

@@ -60,13 +60,14 @@ def tell_own_name(spot: Spot, spec: Mapping[str, Any]) -> None:
     )
     binds += filter(_BIND_VARIABLE.match, container.get("Env", ()))
     finds_itself = spec["EndpointSpec"]["Mode"] == "dnsrr" and not check
+    asked, bound = _NO_HOST.sub("", check), _NO_HOST.sub("", " ".join(binds))
     for name in sorted(names):
-        if _names_host(check, name):
+        if _names_host(asked, name):
             spot.at("healthcheck", "test").remark(
                 f"asks {name}, which in a swarm leads only to tasks that are healthy already; "
                 f"write localhost, or give the service `hostname: {name}`"
             )
-        if not finds_itself and _names_host(" ".join(binds), name):
+        if not finds_itself and _names_host(bound, name):
             spot.remark(
                 f"listens at {name}, which in a swarm is not the task's own address; "
                 f"write 0.0.0.0, or give the service `hostname: {name}`"
@@ -83,8 +84,9 @@ def _may_be(hostname: str, name: str, service: str) -> bool:
 
 
 def _names_host(text: str, name: str) -> bool:
+    if name not in text:  # far cheaper than compiling a pattern for each name
+        return False
     host = re.escape(name)
-    text = _NO_HOST.sub("", text)
     # Next to a template or a variable it is only a part of a name.
     return bool(re.search(rf"{_BEFORE_HOST}{host}(?![\w.${{-])|(?<![\w.}}-]){host}:\d+\b", text))
 

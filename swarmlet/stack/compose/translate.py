@@ -23,9 +23,9 @@ from swarmlet.stack.exportnote import NOT_OURS, SECTION, read_remainder, with_re
 from swarmlet.stack.labels import DEFAULT, is_external, labelled, real_name
 from swarmlet.stack.sidecars import (
     container_names,
+    find_partners,
     join,
     mounts,
-    partner_of,
     tell_left_out,
 )
 from swarmlet.util.records import dataclass
@@ -95,13 +95,11 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
     for short, spot in root.at("services").entries():
         if short.startswith("x-") and not (spot.at("image") or spot.at("build")):
             del root.at("services").value[short]  # not a service: it only holds an anchor
-    _make_jobs(root.at("services"))
+    partners = find_partners(root.at("services"))
+    _make_jobs(root.at("services"), partners)
     services, waits = {}, {}
     used: dict[str, None] = {}
-    partners: dict[str, str] = {}  # service -> the one in whose tasks it lives
     for short, spot in root.at("services").entries():
-        if partner := partner_of(spot, root.at("services")):
-            partners[short] = partner
         variables = environment_of(spot, project.sources)
         if spot.at("label_file"):
             spot.value["labels"] = labels_of(spot, project.sources)
@@ -110,19 +108,10 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
         waits[spec["Name"]] = _waits(name, spot, root.at("services"))
         if not spot.at("network_mode") or spot.at("network_mode").text() in ("bridge", "default"):
             used |= dict.fromkeys(spot.at("networks").value or [DEFAULT])
-    for short, partner in partners.items():
-        full, other = f"{name}_{short}", f"{name}_{partner}"
-        known_as = container_names([one for one in partners if partners[one] == partner])[short]
-        join(services[other], known_as, services.pop(full), root.at("services", short))
-        _add_waits(waits[other], waits.pop(full))
-        for known in waits.values():
-            if full in known:
-                _add_waits(known, {other: known.pop(full)})
+    _join_sidecars(name, partners, services, waits, root.at("services"))
     for short, partner in partners.items():
         spec = services[f"{name}_{partner}"]
         tell_left_out(root.at("services", short), root.at("services", partner), spec)
-    for full, known in waits.items():
-        known.pop(full, None)  # a companion waits for the one that it lives with
     for _, spot in root.at("services").entries():
         _add_links(spot, name, services)
     if not services and not findings.refusals:
@@ -169,6 +158,30 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
     )
 
 
+def _join_sidecars(
+    stack: str,
+    partners: Mapping[str, str],
+    specs: dict[str, Document],
+    waits: dict[str, dict[str, str]],
+    services: Spot,
+) -> None:
+    """Move each sidecar into the spec of its partner, which takes its place in `depends_on`."""
+    groups: dict[str, list[str]] = {}
+    for short, partner in partners.items():
+        groups.setdefault(partner, []).append(short)
+    moved = {f"{stack}_{short}": f"{stack}_{partner}" for short, partner in partners.items()}
+    for group in groups.values():
+        names = container_names(group)
+        for short in group:
+            full = f"{stack}_{short}"
+            join(specs[moved[full]], names[short], specs.pop(full), services.at(short))
+            _add_waits(waits[moved[full]], waits.pop(full))
+    for full, known in waits.items():
+        for sidecar in [other for other in known if other in moved]:
+            _add_waits(known, {moved[sidecar]: known.pop(sidecar)})
+        known.pop(full, None)  # a sidecar waits for the one that it lives with
+
+
 def _with_remainders(stack: Stack, root: Spot) -> Stack:
     """With what an export has noted of its services, which may be their names too."""
     section = root.at(SECTION)
@@ -206,14 +219,14 @@ def _binds(spec: Document, project: Project) -> bool:
     )
 
 
-def _make_jobs(services: Spot) -> None:
+def _make_jobs(services: Spot, partners: Mapping[str, str]) -> None:
     """What another service waits for until it has ended well runs once, and not for ever."""
     for name, spot in services.entries():
         for short, one in spot.at("depends_on").entries():
             other = services.at(short)
             if one.at("condition").text() != "service_completed_successfully" or not other:
                 continue
-            if partner := partner_of(other, services):
+            if partner := partners.get(short):
                 if not other.at("restart").text():
                     other.value["restart"] = "on-failure"
                 other.remark(
