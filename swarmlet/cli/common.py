@@ -134,8 +134,13 @@ def ask(warning: str, *, unasked: str) -> None:
     """
     sys.stderr.write(f"{warning}\nAre you sure you want to continue? [y/N] ")
     sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if read_line().lower() not in ("y", "yes"):
         raise Failure(f"nothing was removed; say yes, or use {unasked}")
+
+
+def read_line() -> str:
+    """A short answer from standard input, which may be a stream without any line end."""
+    return sys.stdin.readline(4096).strip()
 
 
 def prompt(title: str, *, hidden: bool = False, twice: bool = False) -> str:

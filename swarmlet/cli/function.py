@@ -14,6 +14,7 @@ from swarmlet.cli.app import App, Failure, emit
 from swarmlet.cli.common import for_each, format_option, quiet_option, read_password
 from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import show
+from swarmlet.cli.secret import STDIN, read_content
 from swarmlet.docker.parsing import parse_pair
 from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.addons.functions.gateway import run
@@ -38,6 +39,8 @@ GATEWAY = "http://127.0.0.1:8080"
 PORT = 8080
 #: A first call may have to wait for an image.
 ANSWER_SECONDS = 600.0
+#: Of `function invoke`, which holds the body in memory to send its length first.
+BODY_BYTES_MAX = 256 << 20
 COLUMNS = (
     ("NAME", "Name"),
     ("IMAGE", "Image"),
@@ -185,7 +188,7 @@ def invoke(
 
     swarmlet function invoke figlet < hello.txt
     """
-    body = b"" if sys.stdin.isatty() else sys.stdin.buffer.read()
+    body = b"" if sys.stdin.isatty() else read_content(STDIN, BODY_BYTES_MAX)
     given = [header.partition(":") for header in headers]
     sent = {key.strip(): value.strip() for key, _, value in given}
     if callback:

@@ -8,7 +8,14 @@ import time
 from contextlib import suppress
 
 from swarmlet.cli.app import App, Failure, Misuse, complain, emit
-from swarmlet.cli.common import change_swarm, for_each, format_option, prompt, quiet_option
+from swarmlet.cli.common import (
+    change_swarm,
+    for_each,
+    format_option,
+    prompt,
+    quiet_option,
+    read_line,
+)
 from swarmlet.cli.declare import (
     Between,
     Choice,
@@ -448,7 +455,7 @@ def unlock(app: App) -> None:
 
     swarmlet unlock
     """
-    key = prompt("Unlock key", hidden=True) if sys.stdin.isatty() else sys.stdin.readline().strip()
+    key = prompt("Unlock key", hidden=True) if sys.stdin.isatty() else read_line()
     app.client.post("/swarm/unlock", {"UnlockKey": key})
     emit("This manager is unlocked.")
 

@@ -64,6 +64,7 @@ FILES: dict[str, tuple[str | dict[str, str], str]] = {
     ),
     "a chain of includes": (includes(60, 1), "50 files"),
     "includes that multiply": (includes(30, 2) | {"29": ""}, "1,000 files"),
+    "ranges of ports": (web(f"ports: {['1-65535:1-65535'] * 50}"), "500,000 values"),
     "many GPUs": (web("gpus: [{count: 9999999999}]"), "write all"),
     "a long command": (web(f"command: {LONG}"), "128 KiB"),
     "an endless env file": (web("env_file: /dev/zero"), "16 MiB"),
@@ -112,6 +113,8 @@ def test_a_compose_file_that_expands_too_far_is_refused(case: str, tmp_path: Pat
         "stack config --env-file big": "16 MiB",
         "apply -f big": "16 MiB",
         "create --env-file big a": "16 MiB",
+        "login -u me --password-stdin localhost:1": "16 MiB",
+        "function invoke f": "256 MiB",
     }.items(),
 )
 def test_a_huge_file_or_an_endless_stream_is_refused(

@@ -138,8 +138,9 @@ def _ports(value: Items, spot: Spot, folder: Folder) -> Items:
             return _port_range(one, place, at)
         # Docker's words for a port: 8080:80 with a protocol, and nothing of --publish's long form.
         ports: list[dict[str, Any]] = at.read(lambda text: list(parse_publish(text)), [])
-        folder.budget.spend(place, len(ports))  # a range is an entry for each of its ports
-        return [_port(port, place) for port in ports]
+        made = [_port(port, place) for port in ports]
+        folder.budget.spend(place, sum(map(len, made)))  # a range is an entry for each port
+        return made
 
     return value.mapped(change)
 
