@@ -5,7 +5,8 @@ driver, and variables. Without the vendor, `gpu=0`, it is the host's first vendo
 `nvidia.com/gpu:2` are any two that no other task has.
 
 Vendors' hooks are not run. What NVIDIA's do is done with mounts: a link to a library, and the name
-by which programs look for one, are further mounts of its file.
+by which programs look for one, are further mounts of its file. A device that needs an edit
+that is not supported, such as netDevices, is refused when a container asks for it.
 """
 
 from __future__ import annotations
@@ -25,6 +26,24 @@ from swarmlet.util.records import dataclass
 NAMES_MAX = 500
 #: Of a file or a device of it: builds get it without being allowed to, as BuildKit has it.
 FOR_BUILDS = "org.mobyproject.buildkit.device.autoallow"
+#: The supported fields of containerEdits, and of the entries of two of its lists.
+EDIT_FIELDS = {"additionalGids", "deviceNodes", "env", "hooks", "mounts"}
+ENTRY_FIELDS = {
+    "deviceNodes": {
+        *("fileMode", "gid", "hostPath", "major", "minor", "path", "permissions", "type", "uid")
+    },
+    "mounts": {"containerPath", "hostPath", "options", "type"},
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Ownership:
+    """The owner and mode of the device node at *path*. None keeps that of the host's node."""
+
+    path: str
+    uid: int | None = None
+    gid: int | None = None
+    mode: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +51,7 @@ class Mounted:
     source: str
     target: str
     options: tuple[str, ...] = ()
+    is_tmpfs: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +64,8 @@ class Edits:
     groups: tuple[str, ...] = ()
     folders: tuple[str, ...] = ()  # of libraries, where programs are to look for them
     links: tuple[tuple[str, str], ...] = ()  # (path, what is meant)
+    ownerships: tuple[Ownership, ...] = ()
+    unsupported: tuple[str, ...] = ()  # the fields that ask for more than these
     for_builds: bool = False  # of a device: without `--allow`
 
     def __add__(self, other: Edits) -> Edits:
@@ -55,6 +77,8 @@ class Edits:
             groups=_once((*self.groups, *other.groups)),
             folders=_once((*self.folders, *other.folders)),
             links=_once((*self.links, *other.links)),
+            ownerships=_once((*self.ownerships, *other.ownerships)),
+            unsupported=_once((*self.unsupported, *other.unsupported)),
         )
 
 
@@ -79,21 +103,22 @@ def read_document(document: object) -> tuple[str, dict[str, Edits]]:
 
 
 def _read_edits(edits: Field) -> Edits:
-    nodes = []
+    nodes, ownerships = [], []
     for node in edits["deviceNodes"].items():
         path = node["path"].absolute_path()
         source = node["hostPath"].text("") or path
         nodes.append(DeviceRequest(source, path, node["permissions"].text("") or "rwm"))
+        uid, gid, mode = (
+            node[name].integer_or_none(least=0, most=2**32 - 1)
+            for name in ("uid", "gid", "fileMode")
+        )
+        # Go's FileMode has the type of the file in its upper bits.
+        ownerships.append(Ownership(path, uid, gid, mode and mode & 0o777))
     found = Edits(
         nodes=tuple(nodes),
-        mounts=tuple(
-            Mounted(
-                one["hostPath"].absolute_path(),
-                one["containerPath"].absolute_path(),
-                one["options"].texts(),
-            )
-            for one in edits["mounts"].items()
-        ),
+        ownerships=tuple(ownerships),
+        unsupported=tuple(_unsupported(edits)),
+        mounts=tuple(_read_mount(one) for one in edits["mounts"].items() if _is_supported(one)),
         env=edits["env"].texts(),
         groups=tuple(str(gid.integer(least=0)) for gid in edits["additionalGids"].items()),
     )
@@ -104,6 +129,29 @@ def _read_edits(edits: Field) -> Edits:
         folders = tuple(value for flag, value in pairs if flag == "--folder")
         found += Edits(folders=folders, links=tuple((path, meant) for meant, _, path in links))
     return found
+
+
+def _read_mount(mount: Field) -> Mounted:
+    is_tmpfs = mount["type"].text("") == "tmpfs"
+    source = "" if is_tmpfs else mount["hostPath"].absolute_path()
+    return Mounted(
+        source, mount["containerPath"].absolute_path(), mount["options"].texts(), is_tmpfs
+    )
+
+
+def _is_supported(mount: Field) -> bool:
+    return mount["type"].text("") in ("", "bind", "rbind", "none", "tmpfs")
+
+
+def _unsupported(edits: Field) -> Iterator[str]:
+    """Yield the paths of the fields that have a value and cannot be honored."""
+    parts = [(edits, EDIT_FIELDS)]
+    parts += [(one, known) for key, known in ENTRY_FIELDS.items() for one in edits[key].items()]
+    for part, known in parts:
+        yield from (
+            one.path for key, one in part.members().items() if one.value and key not in known
+        )
+    yield from (one["type"].path for one in edits["mounts"].items() if not _is_supported(one))
 
 
 def with_libraries(edits: Edits, names: Mapping[str, str]) -> Edits:
@@ -197,4 +245,7 @@ class Registry:
             raise NoDevice(
                 f"{request}: this host has {', '.join(f'{kind}={one}' for one in devices)}"
             )
+        for name in wanted:
+            if fields := ", ".join(devices[name].unsupported):
+                raise NoDevice(f"{kind}={name}: its CDI file needs what is not supported: {fields}")
         return ((f"{kind}={name}", devices[name]) for name in wanted)

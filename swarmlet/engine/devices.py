@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from swarmlet.engine.cdi import Edits, Mounted, NoDevice
+from swarmlet.engine.cdi import Edits, Mounted, NoDevice, Ownership
 from swarmlet.engine.cdifiles import complete, read_registry
 from swarmlet.engine.errors import Invalid
 from swarmlet.engine.records import ContainerConfig, DeviceRequest, Limits
@@ -21,6 +21,7 @@ from swarmlet.engine.spec import config_env
 from swarmlet.model.devices import is_own
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import DEVICES
+from swarmlet.runtime.values import changed
 from swarmlet.util.records import dataclass
 
 #: Nodes of a device directory, or of the host's /dev for a privileged container.
@@ -89,8 +90,10 @@ def resolve_devices(
         known = dict(entry.partition("=")[::2] for entry in config.env)
         folders = filter(None, (known.get(LIBRARIES), *edits.folders))
         env.append(f"{LIBRARIES}={':'.join(folders)}")
+    devices = devices_of(replace(config, devices=(*nodes, *edits.nodes)))
+    ownerships = {one.path: one for one in edits.ownerships}
     return HostDevices(
-        devices=devices_of(replace(config, devices=(*nodes, *edits.nodes))),
+        devices=tuple(_owned(device, ownerships.get(device.path)) for device in devices),
         mounts=tuple(_mount(one) for one in edits.mounts),
         env=tuple(env),
         groups=edits.groups,
@@ -98,11 +101,18 @@ def resolve_devices(
     )
 
 
+def _owned(device: runtime.Device, wanted: Ownership | None) -> runtime.Device:
+    given = {"uid": wanted.uid, "gid": wanted.gid, "mode": wanted.mode} if wanted else {}
+    return changed(device, **{key: value for key, value in given.items() if value is not None})
+
+
 def _mount(one: Mounted) -> runtime.Mount:
     options = tuple(word for word in ("nosuid", "nodev", "noexec") if word in one.options)
     return runtime.Mount(
         target=one.target,
         source=one.source,
+        type="tmpfs" if one.is_tmpfs else "bind",
+        data=tuple(word for word in one.options if one.is_tmpfs and "=" in word),
         readonly="ro" in one.options,
         options=options,
     )

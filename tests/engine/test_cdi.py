@@ -176,3 +176,30 @@ async def test_only_what_ends_first_borrows_the_device_of_its_task(
     async with host.daemon(given):
         await until(lambda: len(host.runtime.containers) == 2)
     assert len({one.spec.devices for one in host.runtime.containers.values()}) == count
+
+
+def test_each_edit_is_made_or_its_device_is_refused(tmp_path: Path, monkeypatch) -> None:
+    node = {"path": "/dev/x", "hostPath": "/dev/full", "uid": 7, "gid": 0, "fileMode": 0o20640}
+    memory = {"hostPath": "tmpfs", "containerPath": "/m", "type": "tmpfs", "options": ["size=1m"]}
+    edits = {
+        "good": {"deviceNodes": [node], "mounts": [memory], "netDevices": []},
+        "netDevices": {"netDevices": [{"hostInterfaceName": "eth9", "name": "net0"}]},
+        "deviceCgroupRules": {"deviceCgroupRules": [{"type": "c", "major": 1}]},
+        "future": {"deviceNodes": [{**node, "future": 1}]},
+        "type": {"mounts": [{"hostPath": "proc", "containerPath": "/p", "type": "proc"}]},
+    }
+    devices = [{"name": name, "containerEdits": one} for name, one in edits.items()]
+    (tmp_path / "a.json").write_text(json.dumps({"kind": "a.com/b", "devices": devices}))
+    registry = read_registry([tmp_path])
+    monkeypatch.setattr("swarmlet.engine.devices.read_registry", lambda: registry)
+    request = DeviceRequest("a.com/b=good", "a.com/b=good")
+    found = resolve_devices(ContainerConfig(image="a", devices=(request,)))
+    assert [(one.path, one.uid, one.gid, one.mode) for one in found.devices] == [
+        ("/dev/x", 7, 0, 0o640)
+    ]
+    assert [(one.target, one.type, one.data) for one in found.mounts] == [
+        ("/m", "tmpfs", ("size=1m",))
+    ]
+    for name in edits.keys() - {"good"}:
+        with pytest.raises(NoDevice, match=rf"not supported: .*\.{name}$"):
+            registry.choose(f"a.com/b={name}")
