@@ -193,7 +193,8 @@ def write_container(
         "Entrypoint": list(config.command) or None,
         "Cmd": list(config.args) or None,
         "WorkingDir": config.working_dir,
-        "Env": [f"{pair.key}={pair.value}" for pair in config.envs],
+        # Docker's API is JSON, which can only carry text.
+        "Env": [f"{pair.key}={pair.value.decode(errors='replace')}" for pair in config.envs],
         "Tty": config.tty,
         "OpenStdin": config.stdin,
         "StdinOnce": config.stdin_once,

@@ -136,7 +136,7 @@ TABLE = {
         "1 image string, 2 annotations map:string, 18 user_specified_image string, 19 "
         "runtime_handler string"
     ),
-    "KeyValue": "1 key string, 2 value string",
+    "KeyValue": "1 key string, 2 value bytes",
     "LinuxContainerResources": (
         "1 cpu_period int64, 2 cpu_quota int64, 3 cpu_shares int64, 4 memory_limit_in_bytes "
         "int64, 5 oom_score_adj int64, 6 cpuset_cpus string, 7 cpuset_mems string, 8 "

@@ -371,11 +371,17 @@ async def test_an_exit_is_told_after_the_last_lines(
 
 
 async def test_secrets_are_in_no_label(node: Node) -> None:
-    envs = [{"key": "PASSWORD", "value": "sesame"}]
+    envs = [{"key": "PASSWORD", "value": b"sesame"}]
     main = await node.container(await node.pod(), envs=envs, command=["sesame"], args=["sesame"])
     _, made = node.made[main]
     assert (made["Env"], made["Cmd"]) == (["PASSWORD=sesame"], ["sesame"])
     assert "sesame" not in str(config_of(made["Labels"]))
+
+
+async def test_a_variable_that_is_not_utf_8_does_not_stop_a_container(node: Node) -> None:
+    envs = [{"key": "A", "value": b"a\xff"}, {"key": "B", "value": "é".encode()}]
+    _, made = node.made[await node.container(await node.pod(), envs=envs)]
+    assert made["Env"] == ["A=a\ufffd", "B=é"]
 
 
 async def test_a_pod_with_its_own_dns_has_nothing_of_the_hosts(node: Node) -> None:
