@@ -14,7 +14,8 @@ from typing import Any, TypeAlias
 
 from swarmlet.cli.tasks import host_names, how_far, place_of
 from swarmlet.docker.times import parse_moment
-from swarmlet.util.numerals import SHORT_ID
+from swarmlet.model.specs import BACKOFF_LIMIT
+from swarmlet.util.numerals import SHORT_ID, is_number
 from swarmlet.util.records import dataclass
 
 Document: TypeAlias = Mapping[str, Any]
@@ -241,7 +242,16 @@ class Convergence:
             return Look((*lines, Line("job", "complete")), done=True)
         left = {place: task for place, task in places.items() if not _is_complete(task)}
         failed = [task for task in tasks if _place(task) in left]
-        return Look(tuple(lines), error=self._hopeless(service, failed, left))
+        error = self._over_limit(service, tasks) or self._hopeless(service, failed, left)
+        return Look(tuple(lines), error=error)
+
+    def _over_limit(self, job: Document, tasks: Sequence[Document]) -> str:
+        """Say that a job has ended because its slots together have failed too often, if it has."""
+        limit = (job["Spec"].get("Labels") or {}).get(BACKOFF_LIMIT, "")
+        failed = [task for task in tasks if task["Status"]["State"] == "failed"]
+        if not is_number(limit) or len(failed) <= int(limit):
+            return ""
+        return self._explain(failed, len(failed), for_good=True)
 
     def _no_node(self, job: Document, now: float) -> str:
         """Say that no node is to run a global *job*, once that has lasted; else return ""."""

@@ -26,8 +26,11 @@ from swarmlet.model import (
     Schedule,
     Service,
     Task,
+    TaskState,
     revision_id,
 )
+from swarmlet.model.specs import BACKOFF_LIMIT
+from swarmlet.util.numerals import is_number
 lazy from swarmlet.model.schedules import last_due, next_due
 
 #: Seconds without a node after which a task is taken to fit nowhere.
@@ -106,6 +109,10 @@ def run_job(
         if is_changed:
             return decisions  # this version waits for its time
         tasks = [t for t in tasks if t.spec_version == version or t.outcome]
+    if _has_failed_too_often(service, service_tasks, tasks):
+        run = (t for t in service_tasks if t.spec_version == version or schedule is None)
+        decisions.extend(retire(list(filter(is_wanted, run)), Desired.SHUTDOWN))
+        return decisions
     by_slot: dict[SlotKey, list[Task]] = {p: [] for p in filterfalse(quiet.__contains__, slots)}
     earlier: set[SlotKey] = set()  # places where a task of an earlier run goes on
     busy: set[SlotKey] = set()
@@ -138,6 +145,28 @@ def run_job(
             free -= not wanted and bool(step)
             decisions.add(step)
     return decisions
+
+
+def _has_failed_too_often(service: Service, tasks: ServiceTasks, active: Iterable[Task]) -> bool:
+    """Whether the failures of this run, in all slots together, exceed the job's backoff limit.
+
+    Only a failure can exceed it, so the slots are counted only if one is among the *active* tasks.
+    """
+
+    def has_failed(task: Task) -> bool:
+        is_failure = task.outcome is not None and task.outcome.state is TaskState.FAILED
+        return is_failure and task.spec_version == service.spec_version
+
+    limit = service.spec.labels.get(BACKOFF_LIMIT, "")
+    if not is_number(limit) or not any(map(has_failed, active)):
+        return False
+    failures: dict[SlotKey, int] = {}
+    for task in tasks:
+        if task.spec_version == service.spec_version:
+            # The history may have lost the tasks before it, but its attempt counts them.
+            count = task.attempt + has_failed(task)
+            failures[slot_key(task)] = max(count, failures.get(slot_key(task), 0))
+    return sum(failures.values()) > int(limit)
 
 
 def _earlier_runs(view: View, service: Service, tasks: ServiceTasks, most: int) -> Steps[Decisions]:

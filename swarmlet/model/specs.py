@@ -87,6 +87,10 @@ TEMPLATED = "swarmlet.templated"
 IMAGE_USER = "swarmlet.image-user"
 #: A service's label: its tasks start when all of other versions have ended, in whichever slot.
 RECREATE = "swarmlet.recreate"
+#: A replicated job's label: a run ends when more of its tasks than this have failed, in all slots.
+BACKOFF_LIMIT = "swarmlet.backoff-limit"
+#: A container's label: a success does not end the start period of its health check.
+INITIAL_DELAY = "swarmlet.initial-delay"
 #: A container's label with the name that it has in the manifest of its pod.
 CONTAINER_NAME = "io.kubernetes.container.name"
 

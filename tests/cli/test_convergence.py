@@ -15,6 +15,7 @@ from swarmlet.cli.convergence import (
     count_failures,
     waiting_places,
 )
+from swarmlet.model.specs import BACKOFF_LIMIT
 
 NODES = [
     {
@@ -362,3 +363,13 @@ def test_a_rejected_task_that_will_be_tried_again_is_waited_for() -> None:
     core = Convergence("web", old_failures=count_failures([rejected]))
     web = service(1, policy={"Condition": "any", "MaxAttempts": 9})
     assert not any(core.step(web, [rejected], NODES, now).error for now in (0.0, 60.0))
+
+
+def test_a_job_ends_when_its_slots_together_exceed_the_backoff_limit() -> None:
+    job = service()
+    job["Spec"] |= {"Mode": {"ReplicatedJob": {"TotalCompletions": 3}}}
+    job["Spec"]["Labels"] = {BACKOFF_LIMIT: "1"}
+    core = Convergence("web")
+    assert not core.step(job, [task(1, "failed"), task(2)], NODES, 0.0).error
+    look = core.step(job, [task(1, "failed"), task(2, "failed")], NODES, 1.0)
+    assert "does not start it again" in look.error

@@ -32,7 +32,8 @@ from swarmlet.model import (
     ServiceSpec,
     TaskState,
 )
-from swarmlet.model.schedules import check_schedule, next_due
+from swarmlet.model.schedules import check_schedule, last_due, next_due
+from swarmlet.model.specs import BACKOFF_LIMIT
 from tests.manager.world import World, service_spec, with_task
 from tests.seeds import fresh
 
@@ -452,3 +453,45 @@ def test_a_removed_job_leaves_nothing() -> None:
     assert not world.tasks(one)
     assert all(t.desired is not Desired.REMOVE for t in world.state.tasks.values())
     assert not any(seen.state is TaskState.RUNNING for seen in world.observations.values())
+
+
+@pytest.mark.parametrize("failures", [2, 3])
+def test_a_backoff_limit_counts_the_failures_of_all_slots_together(failures: int) -> None:
+    world = World(2)
+    spec = job(
+        ReplicatedJob(completions=6, concurrent=3), dataclasses.replace(ON_FAILURE, max_attempts=2)
+    )
+    one = world.add_service(dataclasses.replace(spec, labels={BACKOFF_LIMIT: "2"}))
+    for slot in range(1, failures + 1):
+        world.tick(10)
+        world.fail(next(task.id for task in world.running(one) if task.slot == slot))
+    world.tick(10)
+    run_to_the_end(world, one, most=3)
+    assert len(completed(world, one)) == (6 if failures == 2 else 0)
+    assert not any(map(is_wanted, world.tasks(one)))
+    changes = world.changes
+    world.tick(100)
+    assert world.changes == changes
+
+
+@pytest.mark.parametrize("noon", ["2027-03-27", "2027-10-30"])
+@pytest.mark.parametrize("line", ["30 2 * * *", "0,30 1-3 * * *", "*/20 * * * *"])
+def test_seconds_only_shift_a_schedule_also_when_the_clocks_change(noon: str, line: str) -> None:
+    five, six = (Schedule(cron=cron, time_zone="Europe/Berlin") for cron in (line, f"15 {line}"))
+    due = next_due(five, datetime.fromisoformat(f"{noon}T12:00Z").timestamp())
+    for _ in range(60):
+        following = next_due(five, due)
+        assert next_due(six, due) == due + 15
+        assert next_due(six, due + 15) == following + 15
+        assert last_due(five, following - 1) == due
+        assert last_due(six, following + 14) == last_due(six, due + 15) == due + 15
+        due = following
+
+
+def test_a_schedule_of_every_so_long() -> None:
+    schedule = Schedule(cron="@every 1h30m")
+    assert [next_due(schedule, now) for now in (5399.5, 5400.0)] == [5400.0, 10_800.0]
+    assert [last_due(schedule, now) for now in (10_799.5, 10_800.0)] == [5400.0, 10_800.0]
+    for text in ("@every", "@every 0s", "@every soon", "@every 9999999999999h"):
+        with pytest.raises(SpecError, match="is not a schedule"):
+            check_schedule(Schedule(cron=text), "schedule")
