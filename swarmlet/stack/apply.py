@@ -191,30 +191,37 @@ class Deployment:
             if change.kind != "service":
                 faults += faults_beside_services(self._client, self._stack, change)
         present = look_around(self._client, brief=True)
-        earlier: dict[str, Any] = {}
+        services = (one for one in self._changes.values() if one.kind == "service")
+        changing = [one.name for one in services if one.verb in (UPDATE, REMOVE)]
+        publishers: dict[int, dict[str, Any]] = {}  # the endpoints of earlier services, by port
         for name, spec in self._stack.services.items():
+            ports = (spec.get("EndpointSpec") or {}).get("Ports") or ()
             try:
-                self._check_service(name, present, unbuilt)
+                self._check_service(name, present, unbuilt, changing if ports else [])
             except Refused as exc:
                 faults.append(f"service {name}: {exc}")
+            earlier: dict[str, Any] = {}
+            for number in {one["PublishedPort"] for one in ports if one.get("PublishedPort")}:
+                earlier |= publishers.setdefault(number, {})
+                publishers[number][name] = spec["EndpointSpec"]
             for other, endpoint in earlier.items():
                 for port in shared_ports(spec, endpoint)[:1]:
                     faults.append(f"service {name}: {port} {PORT_TAKEN} {other} of the same file")
-            earlier[name] = spec.get("EndpointSpec")
         return faults
 
-    def _check_service(self, name: str, present: Present, unbuilt: Mapping[str, str]) -> None:
-        """Raises Refused."""
+    def _check_service(
+        self, name: str, present: Present, unbuilt: Mapping[str, str], changing: list[str]
+    ) -> None:
+        """*changing* are the services that may give up their ports. Raises Refused."""
         spec, current = copy.deepcopy(self._stack.services[name]), present.service.get(name)
         resolves, query, headers = self._resolution(spec, pins=not unbuilt)
         if current is not None:
             spec = service_update(spec, current, resolves=resolves)
-        changes = [one for one in self._changes.values() if one.kind == "service"]
         had = [one["Image"] for one in all_containers(current["Spec"])] if current else []
         asked = [one["Image"] for one in all_containers(spec)]
         body = {
             "Spec": named(spec, present),
-            "Changing": [one.name for one in changes if one.verb in (UPDATE, REMOVE)],
+            "Changing": changing,
             # An image that the service waits for already does not hinder another change.
             "Unbuilt": [*unbuilt, *(image for image in had if "@" not in image)],
             "SameTasks": self._changes["service", name].verb == KEEP,

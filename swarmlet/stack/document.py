@@ -326,30 +326,6 @@ def _shape_of(value: Any) -> str:
     return MAP if isinstance(value, Mapping) else LIST if isinstance(value, list) else SINGLE
 
 
-def unread(root: Spot) -> Iterator[tuple[Spot, set[str]]]:
-    """What was not read, with the keys that were looked for beside it.
-
-    A map or list in which no key was looked for was read as a whole.
-    """
-    beside: dict[Path, set[Any]] = {}
-    for path in root.findings.asked:
-        beside.setdefault(path[:-1], set()).add(path[-1])
-
-    def walk(value: Any, path: Path, place: Place) -> Iterator[tuple[Spot, set[str]]]:
-        known = beside.get(path, set())
-        if isinstance(value, Map) and known:
-            for key, one in value.items():
-                if key in known:
-                    yield from walk(one, (*path, key), value.place_of(key))
-                elif one not in (None, "", [], {}, False):
-                    yield Spot(one, root.findings, (*path, key), value.place_of(key)), known
-        elif isinstance(value, Items) and known:
-            for number, (one, at) in enumerate(value.placed()):
-                yield from walk(one, (*path, number), at)
-
-    yield from walk(root.value, root.path, root.place)
-
-
 def _whole(text: str) -> int:
     try:
         return int(text.strip()[:20])

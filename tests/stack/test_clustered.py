@@ -72,9 +72,9 @@ def test_a_job_for_another_time_does_not_run(hook, suspend, runs):
     [
         workload() + service(selector={"app": "web"}, ports=[{"port": 1, "appProtocol": "tcp"}]),
         workload(pod="affinity: {podAffinity: {a: b}}"),
-        workload(pod="securityContext: {supplementalGroupsPolicy: Merge}"),
+        workload(pod="securityContext: {fsGroupChangePolicy: Always}"),
     ],
-    ids=["appProtocol", "podAffinity", "supplementalGroupsPolicy"],
+    ids=["appProtocol", "podAffinity", "fsGroupChangePolicy"],
 )
 def test_true_fields_are_not_taken_for_misspelt_ones(text):
     findings = applied(text)[1]

@@ -164,7 +164,7 @@ def test_pods_that_must_be_in_different_zones_are_not_kept_so_in_silence() -> No
     term = "{topologyKey: topology.kubernetes.io/zone, labelSelector: {matchLabels: {app: web}}}"
     rule = f"requiredDuringSchedulingIgnoredDuringExecution: [{term}]"
     _, (said,) = read(workload(pod=f"affinity: {{podAntiAffinity: {{{rule}}}}}"))
-    assert "topologyKey: is not kept" in said
+    assert "topologyKey: is not supported" in said
 
 
 GROUP = workload(pod="securityContext: {runAsGroup: 1000}")

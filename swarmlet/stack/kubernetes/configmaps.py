@@ -164,16 +164,13 @@ class Known:
         """Whether another object or file is spelt so too: `db` `root-key`, and `db-root` `key`."""
         joined = f"{name}-{file}"
         is_map = kind == "ConfigMap"  # which is kept as a whole, too
-        objects = {
-            **(self.earlier.config_maps if is_map else self.earlier.secrets),
-            **self.data[kind],
-        }
-        return any(
-            (is_map and other == joined)
-            or (joined.startswith(f"{other}-") and joined[len(other) + 1 :] in data)
-            for (at, other), data in objects.items()
-            if at == namespace and other != name
-        )
+        earlier = self.earlier.config_maps if is_map else self.earlier.secrets
+        ends = (index for index, letter in enumerate(f"{joined}-") if letter == "-")
+        for other, rest in ((joined[:end], joined[end + 1 :]) for end in ends):
+            keys = self.data[kind].get((namespace, other), earlier.get((namespace, other)))
+            if other != name and keys is not None and (rest in keys if rest else is_map):
+                return True
+        return False
 
     def had_certificate(self, namespace: str, name: str) -> bool:
         """Whether the ingress has a certificate from an earlier version of that Secret."""

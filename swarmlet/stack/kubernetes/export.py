@@ -22,7 +22,17 @@ from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
 from swarmlet.model.networkoptions import LAN_MODES
 from swarmlet.model.podnames import DOMAIN, tasks_name
 from swarmlet.model.secretenv import NO_FILE, placeholder
-from swarmlet.model.specs import ACCESS, ALL, HOST_GATEWAY, IMAGE_USER, ORDINAL, OUTSIDE, RECREATE
+from swarmlet.model.specs import (
+    ACCESS,
+    ALL,
+    BACKOFF_LIMIT,
+    HOST_GATEWAY,
+    IMAGE_USER,
+    INITIAL_DELAY,
+    ORDINAL,
+    OUTSIDE,
+    RECREATE,
+)
 from swarmlet.stack.compose.container import encode
 from swarmlet.stack.compose.export import GRACE, given, own_options
 from swarmlet.stack.document import Findings
@@ -88,6 +98,10 @@ class Files:
         self.first_names: dict[str, str] = {}
         self._names: dict[tuple[str, str], str] = {}  # kind and name in the swarm -> in the file
         self._placed: dict[str, Document] = {}
+        self._taken = {"ConfigMap": set(self.maps), "Secret": {name for _, name in earlier.secrets}}
+        self._versions: dict[str, dict[str, Document]] = {}  # of each config, by its first name
+        for full, row in present["config"].items():
+            self._versions.setdefault(first_name(row), {})[full] = row
 
     def take_placed(self) -> dict[str, Document]:
         """The files of a remainder, for what has been mounted since the last call."""
@@ -127,7 +141,8 @@ class Files:
         spec, first = row["Spec"], first_name(row)
         labels, data = spec.get("Labels") or {}, base64.b64decode(spec.get("Data", ""))
         file: Document = {"Name": spec["Name"]}
-        if labels.get(NAMESPACE) == self._stack and latest(self._present["config"], first) is row:
+        is_latest = latest(self._versions.get(first, {}), first) is row
+        if labels.get(NAMESPACE) == self._stack and is_latest:
             self.first_names[spec["Name"]] = first
             name, _, key = labels.get(FILE, "").partition("/")
             whole = self._earlier.config_maps.get((self._stack, name), {})
@@ -154,9 +169,7 @@ class Files:
         if key not in self._names:
             short = first_name(row).removeprefix(f"{self._stack}_")
             wanted = dns_label(short[:NAME_MAX])
-            taken = {name for (one, _), name in self._names.items() if one == kind}
-            taken |= {*self.maps} if kind == "ConfigMap" else {n for _, n in self._earlier.secrets}
-            self._names[key] = free_name(wanted, taken)
+            self._names[key] = _made_up(wanted, self._taken[kind])
         self._placed[f"{kind}/{self._names[key]}"] = file
         return self._names[key]
 
@@ -319,6 +332,8 @@ def _ports(spec: Document, routes: Sequence[Route]) -> tuple[str, list[Document]
         number, outer = inner.get(target, target), one.get("PublishedPort", 0)
         said = {"port": outer if balances and outer else number, "targetPort": target}
         said |= {} if balances or apart or not outer else {"nodePort": outer}
+        if balances and outer in NODE_PORTS and outer != number and (target, protocol) in ports:
+            said = {**ports[target, protocol], "nodePort": outer}
         ports[target, protocol] = given({**said, "protocol": protocol.upper()})
     for route in routes:
         ports.setdefault((route.port, "tcp"), {"port": route.port, "targetPort": route.port})
@@ -411,15 +426,17 @@ class Writer:
         template = self._template(name, spec)
         services = list(write_services(self._stack, name, spec, self._taken))
         ((mode, counts),) = spec["Mode"].items()
-        ours = NAMESPACE, IMAGE, LABEL, RECREATE
+        ours = NAMESPACE, IMAGE, LABEL, RECREATE, BACKOFF_LIMIT
         labels = {k: v for k, v in spec["Labels"].items() if k not in ours}
         if mode.endswith("Job"):
             again = spec["TaskTemplate"]["RestartPolicy"]
             limit = 0 if again.get("Condition") == "none" else again.get("MaxAttempts", 6)
+            total = counts.get("TotalCompletions", 1)
             body = {
-                "completions": counts.get("TotalCompletions", 1),
-                "parallelism": counts.get("MaxConcurrent", 1),
-                "backoffLimit": limit,
+                "completions": total,
+                # Here 0 means all at once, and there it holds the Job.
+                "parallelism": counts.get("MaxConcurrent", 1) or total or 1,
+                "backoffLimit": _backoff_limit(spec, limit),
                 "template": template,
             }
             if JOB_INDEX in _fields_of(first):
@@ -481,7 +498,7 @@ class Writer:
         labels = {
             key: value
             for key, value in (first.get("Labels") or {}).items()
-            if key not in (NAMESPACE, CONTAINER_NAME, TEMPLATED, IMAGE_USER, DOMAIN)
+            if key not in (NAMESPACE, CONTAINER_NAME, TEMPLATED, IMAGE_USER, INITIAL_DELAY, DOMAIN)
         }
         # Its own labels may be those of other services, too.
         marked = _marked({**labels, SELECTED: name})
@@ -585,6 +602,9 @@ class Writer:
             context["allowPrivilegeEscalation"] = False
         env, variables = _variables(container, self._files)
         known = variables if TEMPLATED in (container.get("Labels") or {}) else None
+        limits = _amounts(resources.get("Limits") or {})
+        # Kubernetes would take a missing request to be the limit.
+        requests = dict.fromkeys(limits, "0") | _amounts(resources.get("Reservations") or {})
         written = {
             "name": name,
             "image": container["Image"].partition("@")[0],
@@ -595,12 +615,7 @@ class Writer:
             "env": env,
             "tty": container.get("TTY"),
             "stdin": container.get("OpenStdin"),
-            "resources": given(
-                {
-                    "limits": _amounts(resources.get("Limits") or {}) | _devices(own),
-                    "requests": _amounts(resources.get("Reservations") or {}),
-                }
-            ),
+            "resources": given({"limits": limits | _devices(own), "requests": requests}),
             "lifecycle": write_hooks(own),
             LIVENESS: write_probe(container.get("Healthcheck") or {}),
             **{word: write_probe(own.get(key) or {}) for key, word in PROBES.items()},
@@ -659,6 +674,11 @@ class Writer:
         way = (mount.get("BindOptions") or {}).get("Propagation", "")
         written["mountPropagation"] = ways.get(way)
         return given({**written, "subPath": options.get("Subpath")})
+
+
+def _backoff_limit(spec: Document, of_task: int) -> int:
+    of_job = spec["Labels"].get(BACKOFF_LIMIT, "")
+    return int(of_job) if is_number(of_job) else of_task
 
 
 def _name_max(spec: Document) -> int:

@@ -71,7 +71,6 @@ def add_routes(
     *certificates* are the hosts of the Secrets of these files that are some.
     """
     own = spot.at("spec")
-    own.at("ingressClassName")
     for tls in own.at("tls").each():
         secret, hosts = tls.at("secretName"), tls.at("hosts").texts()
         known = certificates.get(secret.text())
@@ -102,7 +101,18 @@ def add_routes(
         host = rule.at("host").text()
         for path in rule.at("http", "paths").each():
             is_exact = path.at("pathType").text() == "Exact"
-            _add(path.at("backend"), host, path.at("path").text("/"), is_exact, is_plain, backends)
+            _add(path.at("backend"), host, _read_path(path), is_exact, is_plain, backends)
+
+
+def _read_path(rule: Spot) -> str:
+    """Return the path of an HTTPIngressPath. Controllers write "and all below" as `/*` or `/.*`."""
+    path = rule.at("path")
+    if rule.at("pathType").text() in ("Exact", "Prefix"):
+        return path.text("/")
+    prefix = re.sub(r"/(\*|\.\*|\(\.\*\))\Z", "", path.text("/")) or "/"
+    if re.search(r"[*?+^$|\\()\[\]{}]", prefix):
+        path.refuse("is a pattern, which is not supported; write a path with pathType: Prefix")
+    return prefix
 
 
 def _add(

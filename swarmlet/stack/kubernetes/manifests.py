@@ -4,7 +4,7 @@ A workload (Deployment, StatefulSet, DaemonSet, ReplicaSet, Job, Pod) becomes a 
 Kubernetes calls a Service has no counterpart: it gives the services whose pods it selects its names
 in their network, and publishes their ports. ConfigMaps and Secrets become files and variables.
 
-Fields that were not read in the end have no meaning here, and are reported: document.py's unread().
+In the end fields.py reports every field that was not honored.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import difflib
 import re
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import replace
-from decimal import Decimal
 from typing import Any
 
 from swarmlet.addons.ingress.routes import LABEL as ROUTES
@@ -32,24 +31,24 @@ from swarmlet.stack.exportnote import (
     with_remainder,
 )
 from swarmlet.stack.kubernetes.configmaps import Earlier, Key, Known
+from swarmlet.stack.kubernetes.fields import KINDS, MISSPELT, check_fields
 from swarmlet.stack.kubernetes.ingresses import add_routes, certificate_in, tls_secrets
+from swarmlet.stack.kubernetes.jobs import keep_finished, read_job, read_schedule
 from swarmlet.stack.kubernetes.objects import (
-    KINDS,
-    MISSPELT,
+    IGNORED_KINDS,
     OWN_GROUPS,
     UNREAD_KINDS,
     Manifest,
     data_of,
     each_object,
-    tell_left_out,
 )
 from swarmlet.stack.kubernetes.pods import (
     JOB_INDEX,
     Document,
-    quantity,
     stateful_fields,
     write_task,
 )
+from swarmlet.stack.kubernetes.quantities import read_bytes, read_nano_cpus
 from swarmlet.stack.kubernetes.services import Workload, add_services, gives_up_port, read_ports
 from swarmlet.stack.kubernetes.volumes import (
     bind,
@@ -119,17 +118,8 @@ WORKLOADS = (
     "CronJob",
     "Pod",
 )
-#: Kinds that say something of workloads.
-OTHERS = (
-    "Service",
-    "Ingress",
-    "HorizontalPodAutoscaler",
-    "ConfigMap",
-    "PersistentVolume",
-    "Secret",
-)
-#: Kinds that need nothing but to be read.
-PLAIN = ("Namespace", "PersistentVolumeClaim")
+#: The resources by which a service can be scaled, with their fields in the API.
+METRICS = {"cpu": ("NanoCPUs", read_nano_cpus), "memory": ("MemoryBytes", read_bytes)}
 
 
 def read_manifests(
@@ -205,6 +195,8 @@ def read_manifests(
         if one.kind == "Service" and (outside := one.spot.at("spec", "externalName")):
             tell_other_namespaces(outside, outside.text(), one.namespace, named)
         _tell_left_out(one, known, prunes=prunes)
+    used = (m for m in found if m.kind in KINDS and not (m.kind in WORKLOADS and m.why_idle))
+    check_fields([(m.kind, m.spot) for m in used], findings)
     known.keep_all()
     for at, remainder in remainders:
         specs = services.get(at, {})
@@ -244,8 +236,9 @@ def _stack(
         "config": [],
     }
     for kind, reference in (one for spec in specs.values() for one in references(spec)):
-        if (full := reference[f"{kind}Name"]) not in (*files[kind], *external[kind.lower()]):
+        if (full := reference[f"{kind}Name"]) not in files[kind]:
             external[kind.lower()].append(full)
+    external = {kind: list(dict.fromkeys(names)) for kind, names in external.items()}
     running = known.earlier.services
     first = [full for full in specs if gives_up_port(specs[full], running.get(full, {}))]
     waits: dict[str, dict[str, str]] = {full: {} for full in (*first, *specs)}
@@ -257,11 +250,10 @@ def _stack(
 def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
     """The service, and the template of its pods."""
     spot = one.spot.at("spec")
-    schedule = _schedule(spot) if one.kind == "CronJob" else {}
+    schedule = {"Schedule": read_schedule(spot)} if one.kind == "CronJob" else {}
     if one.kind == "CronJob":
         spot = spot.at("jobTemplate", "spec")
     template = one.spot if one.kind == "Pod" else spot.at("template")
-    spot.at("selector")
     if one.kind == "StatefulSet":
         _claim(one, spot, template)
     full = scoped(one.namespace, one.name)
@@ -288,8 +280,14 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
         "Labels": {**labelled(one.namespace, one.labels), IMAGE: image},
         "TaskTemplate": task,
         "EndpointSpec": {"Mode": "vip", "Ports": []},
-        **_mode(one, spot, task, own),
     }
+    if one.kind in ("Job", "CronJob"):
+        read_job(spot, spec)
+        for other in own.get("Containers") or ():
+            if not other.get("Init"):
+                other["Restart"] = "on-failure"
+    else:
+        spec |= _mode(one, spot, task, own)
     if ROUTES in spec["Labels"]:
         spec["Labels"][OWN_ROUTES] = spec["Labels"][ROUTES]
     own |= schedule
@@ -306,33 +304,14 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
         spec["RollbackConfig"] = dict(update)
         if update.get("Parallelism") == 0:
             spec["Labels"][RECREATE] = ""
-    return {**spec, **({"Swarmlet": own} if own else {})}, template
+    spec |= {"Swarmlet": own} if own else {}
+    if one.kind == "Job" and running:
+        keep_finished(spec, running)
+    return spec, template
 
 
 def _selects(label: str) -> bool:
     return label.partition("/")[0] == SELECTED
-
-
-def _schedule(spot: Spot) -> Document:
-    """When a CronJob runs. The time zone may stand in front, as old files have it."""
-    text, zone = spot.at("schedule").text(), spot.at("timeZone").text()
-    if (found := re.match(r"(?:CRON_)?TZ=(\S+)\s+", text)) is not None:
-        text, zone = text[found.end() :], zone or found[1]
-    kept = [
-        spot.at(f"{how}JobsHistoryLimit").number(usual)
-        for how, usual in (("successful", 3), ("failed", 1))
-    ]
-    schedule = {
-        "Cron": text,
-        "TimeZone": zone,
-        "Overlap": spot.at("concurrencyPolicy").text("Allow").lower(),
-        "Suspended": spot.at("suspend").flag(),
-        "Deadline": spot.at("startingDeadlineSeconds").number() * NANOSECONDS,
-        "History": 0 if kept == [3, 1] else sum(kept),
-    }
-    if not text:
-        spot.refuse("has no schedule; write for example schedule: '0 3 * * *'")
-    return {"Schedule": {key: value for key, value in schedule.items() if value}}
 
 
 def _claim(one: Manifest, spot: Spot, template: Spot) -> None:
@@ -342,8 +321,9 @@ def _claim(one: Manifest, spot: Spot, template: Spot) -> None:
         return
     volumes = Items((one.value for one in template.at("spec", "volumes").each()), template.place)
     for claim in spot.at("volumeClaimTemplates").each():
-        for key in ("accessModes", "resources", "volumeMode"):
+        for key in ("accessModes", "resources"):
             claim.at("spec", key)
+        claim.at("apiVersion"), claim.at("kind")
         name = claim.at("metadata", "name").text()
         source = Map({"claimName": f"{name}-{one.name}-{{{{.Task.Slot}}}}"}, claim.place)
         volumes.add(Map({"name": name, "persistentVolumeClaim": source}, claim.place), claim.place)
@@ -353,32 +333,14 @@ def _claim(one: Manifest, spot: Spot, template: Spot) -> None:
 def _mode(one: Manifest, spot: Spot, task: Document, own: Document) -> Document:
     if one.kind == "DaemonSet":
         most = spot.at("updateStrategy", "rollingUpdate", "maxUnavailable")
-        spot.at("updateStrategy", "type")
         count = most.number(1) if is_number(most.text()) else 1
         update = {"Parallelism": max(count, 1), "Order": "stop-first"}
         return {"Mode": {"Global": {}}, "UpdateConfig": update}
-    if one.kind in ("Job", "CronJob"):
-        # Without completions the pods work off a queue together.
-        total = spot.at("completions").number(spot.at("parallelism").number(1) or 1)
-        counts = {
-            "TotalCompletions": total,
-            "MaxConcurrent": min(spot.at("parallelism").number(1), total),
-        }
-        attempts = spot.at("backoffLimit").number(6)
-        again = {"Condition": "on-failure", "MaxAttempts": attempts}
-        task["RestartPolicy"] = again if attempts else {"Condition": "none"}
-        for other in own.get("Containers") or ():
-            if not other.get("Init"):
-                other["Restart"] = "on-failure"
-        return {"Mode": {"ReplicatedJob": counts}}
     if one.kind == "Pod":
         return {"Mode": {"Replicated": {"Replicas": 1}}}
     replicas = spot.at("replicas").number(1)
     mode = {"Mode": {"Replicated": {"Replicas": replicas}}}
     if one.kind == "StatefulSet":
-        spot.at("podManagementPolicy")  # they start together
-        if spot.at("updateStrategy", "type").text() == "OnDelete":
-            spot.at("updateStrategy", "type").remark("tasks are replaced at once, one by one")
         return {**mode, "UpdateConfig": {"Parallelism": 1, "Order": "stop-first"}}
     strategy = spot.at("strategy")
     if strategy.at("type").text() == "Recreate":
@@ -406,27 +368,24 @@ def _autoscale(one: Manifest, services: Mapping[str, Document]) -> None:
     """Let the swarm choose the number of tasks of the workload that is named."""
     spot = one.spot.at("spec")
     target = spot.at("scaleTargetRef")
-    target.at("apiVersion"), target.at("kind")
     spec = services.get(scoped(one.namespace, target.at("name").text()))
     if spec is None or "Replicated" not in spec["Mode"]:
         target.at("name").refuse("there is no such Deployment or StatefulSet in these files")
         return
     scale = {"Min": spot.at("minReplicas").number(1), "Max": spot.at("maxReplicas").number()}
-    old = spot.at("targetCPUUtilizationPercentage")
-    if old:
-        scale["NanoCPUs"] = _part_of(old, spec, "NanoCPUs")
+    percent = spot.at("targetCPUUtilizationPercentage")
+    if percent or not spot.at("metrics"):  # without any metric Kubernetes aims at 80% of the CPUs
+        scale["NanoCPUs"] = _part_of(percent, spec, "NanoCPUs")
     for metric in spot.at("metrics").each():
-        resource = metric.at("resource")
-        field = {"cpu": "NanoCPUs", "memory": "MemoryBytes"}.get(resource.at("name").text())
-        metric.at("type")
-        if field is None:
-            metric.remark("is not measured here; there are cpu and memory")
+        if not (resource := metric.at("resource")):
             continue
-        wanted = resource.at("target")
-        wanted.at("type")
+        name, wanted = resource.at("name"), resource.at("target")
+        if name.text() not in METRICS:
+            name.refuse("is not measured here; there are cpu and memory")
+            continue
+        field, read = METRICS[name.text()]
         if (value := wanted.at("averageValue")).is_given:
-            unit = NANOSECONDS if field == "NanoCPUs" else 1
-            scale[field] = int(value.read(quantity, Decimal(0)) * unit)
+            scale[field] = read(value)
         else:
             scale[field] = _part_of(wanted.at("averageUtilization"), spec, field)
     spec.setdefault("Swarmlet", {})["Autoscale"] = scale
@@ -440,9 +399,7 @@ def _part_of(spot: Spot, spec: Document, field: str) -> int:
     others = (spec.get("Swarmlet") or {}).get("Containers") or ()
     lasting = (one for one in others if not one.get("Init") or one.get("Restart", "any") == "any")
     parts = (spec["TaskTemplate"].get("Resources") or {}, *lasting)
-    # To Kubernetes a limit is the request too, where there is no other.
-    amounts = (part.get("Limits", {}) | part.get("Reservations", {}) for part in parts)
-    total = sum(amount.get(field, 0) for amount in amounts)
+    total = sum(part.get("Reservations", {}).get(field, 0) for part in parts)
     if not total:
         spot.refuse("is a part of what the containers request, and they request nothing")
     return total * spot.number(80) // 100
@@ -453,18 +410,16 @@ def _tell_left_out(one: Manifest, known: Known, *, prunes: bool) -> None:
         full = scoped(one.namespace, one.name)
         earlier = f"; {full} of an earlier apply stays unless it is pruned or removed"
         one.spot.remark(one.why_idle + (earlier if full in known.earlier.services else ""))
-    elif one.kind in KINDS:
-        one.spot.remark(KINDS[one.kind])
-    elif one.kind in (*WORKLOADS, *OTHERS):
-        tell_left_out(one.spot)
-    elif one.kind not in PLAIN:
+    elif one.kind in IGNORED_KINDS:
+        one.spot.remark(IGNORED_KINDS[one.kind])
+    elif one.kind not in KINDS:
         _tell_unknown_kind(one, known, prunes=prunes)
 
 
 def _tell_unknown_kind(one: Manifest, known: Known, *, prunes: bool) -> None:
     """Refuse a misspelt kind, and any other that would have its running service pruned."""
     version, spec = one.spot.at("apiVersion").text(), one.spot.at("spec").value
-    kinds = {kind.lower(): kind for kind in (*WORKLOADS, *OTHERS, *PLAIN, *KINDS, *UNREAD_KINDS)}
+    kinds = {kind.lower(): kind for kind in (*KINDS, *IGNORED_KINDS, *UNREAD_KINDS)}
     close = difflib.get_close_matches(one.kind.lower(), kinds, 1, MISSPELT)
     is_built_in = version.rpartition("/")[0] in OWN_GROUPS and bool(version or close)
     has_pods = isinstance(spec, Map) and spec.keys() & {"template", "jobTemplate", "containers"}

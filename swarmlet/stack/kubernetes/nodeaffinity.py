@@ -26,6 +26,9 @@ OWN = ("node.id", "node.ip", "engine.labels.")
 #: Labels of the nodes that run Kubernetes itself, as managers do here. They have no value.
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 MANAGERS = (CONTROL_PLANE, "node-role.kubernetes.io/master")
+NAME_FIELD = "metadata.name"
+#: Stands for an empty value, which a constraint cannot have. Such labels only mark a node's role.
+ANY_VALUE = "*"
 #: Of a term: the label, the operator and the values.
 Rule = tuple[str, str, tuple[str, ...]]
 
@@ -43,11 +46,13 @@ def kubernetes_label(label: str) -> str:
 def read_constraints(selector: Mapping[str, Any], required: Spot) -> list[str]:
     """The constraints of a nodeSelector, and of the node affinity that is *required*."""
     constraints = [
-        "node.role==manager" if key in MANAGERS else f"{node_label(key)}=={text_of(value)}"
+        "node.role==manager"
+        if key in MANAGERS
+        else f"{node_label(key)}=={text_of(value) or ANY_VALUE}"
         for key, value in selector.items()
     ]
     terms = [
-        [clause for rule in term.at("matchExpressions").each() for clause in _clauses(rule)]
+        [clause for rule in _requirements(term) for clause in _clauses(rule)]
         for term in required.at("nodeSelectorTerms").each()
     ]
     clauses = _choices(terms)
@@ -56,10 +61,18 @@ def read_constraints(selector: Mapping[str, Any], required: Spot) -> list[str]:
     return constraints + [f" {EITHER} ".join(clause) for clause in clauses or () if clause]
 
 
+def _requirements(term: Spot) -> list[Spot]:
+    fields = list(term.at("matchFields").each())
+    for key in (rule.at("key") for rule in fields):
+        if key.text() != NAME_FIELD:
+            key.refuse(f"must be {NAME_FIELD}, the only field by which nodes can be selected")
+    return [*term.at("matchExpressions").each(), *fields]
+
+
 def _clauses(rule: Spot) -> list[tuple[str, ...]]:
     """What has to hold, each with its alternatives."""
-    key, values = rule.at("key").text(), rule.at("values").texts()
-    label = node_label(key)
+    key, values = rule.at("key").text(), [text or ANY_VALUE for text in rule.at("values").texts()]
+    label = "node.hostname" if key == NAME_FIELD else node_label(key)
     match rule.at("operator").text():
         case "Exists":
             return [("node.role==manager" if key in MANAGERS else f"{label}==*",)]

@@ -1,14 +1,12 @@
-"""Reads the objects of manifests, and reports the fields that a swarm ignores. Pure."""
+"""Reads the objects of manifests, and what several kinds have in common. Pure."""
 
 from __future__ import annotations
 
 import base64
-import difflib
-import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from swarmlet.stack.document import Findings, Items, Map, Place, Spot, text_of, unread
+from swarmlet.stack.document import Findings, Items, Map, Place, Spot
 from swarmlet.stack.exportnote import (
     ANNOTATION,
     Remainder,
@@ -16,13 +14,8 @@ from swarmlet.stack.exportnote import (
 )
 from swarmlet.stack.labels import NAME_ONLY
 
-# What manifests have and the swarm does not: named, unless it says what is so anyway.
-#
-#  `kubectl get -o yaml` writes each default, so a list of all would hide the few that matter.
-
-
 #: Kinds that tell a cluster of Kubernetes about itself, or that are not supported.
-KINDS = {
+IGNORED_KINDS = {
     "PodDisruptionBudget": "is not supported; an update replaces a few tasks at a time",
     "StorageClass": "is not needed; a claim is a directory of the node, or its PersistentVolume",
     "IngressClass": "is not needed: `swarmlet ingress serve` takes them all",
@@ -51,25 +44,7 @@ UNREAD_KINDS = (
     "ResourceQuota",
     "ServiceCIDR",
 )
-#: What a server adds to an object, and what the one that takes it again passes over.
-SERVER = (
-    "status",
-    "creationTimestamp",
-    "resourceVersion",
-    "uid",
-    "generation",
-    "managedFields",
-    "ownerReferences",
-    "selfLink",
-    "finalizers",
-    "clusterIP",
-    "clusterIPs",
-    "ipFamilies",
-    "healthCheckNodePort",
-    "serviceAccount",
-    "automountServiceAccountToken",
-)
-#: Labels and annotations that it adds.
+#: Labels and annotations that Kubernetes' API server adds.
 SERVER_MARKS = (
     "kubectl.kubernetes.io/last-applied-configuration",
     "deployment.kubernetes.io/revision",
@@ -80,84 +55,6 @@ SERVER_MARKS = (
     "pv.kubernetes.io/",
     "volume.kubernetes.io/",
 )
-#: Defaults of Kubernetes, which say what is so here, too.
-USUAL = {
-    "allocateLoadBalancerNodePorts": "true",
-    "apiVersion": "v1",
-    "dnsPolicy": "ClusterFirst",
-    "enableServiceLinks": "true",
-    "externalTrafficPolicy": "Cluster",
-    "internalTrafficPolicy": "Cluster",
-    "ipFamilyPolicy": "SingleStack",
-    "kind": "PersistentVolumeClaim",
-    "maxSkew": "1",
-    "partition": "0",
-    "procMount": "Default",
-    "podReplacementPolicy": "TerminatingOrFailed",
-    "preemptionPolicy": "PreemptLowerPriority",
-    "progressDeadlineSeconds": "600",
-    "revisionHistoryLimit": "10",
-    "schedulerName": "default-scheduler",
-    "sessionAffinity": "None",
-    "successThreshold": "1",
-    "terminationMessagePath": "/dev/termination-log",
-    "terminationMessagePolicy": "File",
-    "volumeMode": "Filesystem",
-    "whenDeleted": "Retain",
-    "whenScaled": "Retain",
-    "whenUnsatisfiable": "ScheduleAnyway",
-}
-NO_MEANING = "has no meaning here"
-#: Fields whose loss a user has to understand, and true ones that look like misspelt others.
-FIELDS = {
-    "activeDeadlineSeconds": "is not kept: there is no limit to how long a task runs",
-    "dnsPolicy": "is not kept: tasks find Services by name, but with hostNetwork they never do",
-    "externalIPs": "is not kept; type: LoadBalancer opens the ports on every node",
-    "ordinals": "is not kept: the numbers of the tasks begin with 0",
-    "rollingUpdate": "is not kept: an update replaces all tasks, one by one",
-    "sessionAffinity": "is not kept: each connection of a client may reach another task",
-    "subdomain": "is not kept: only the pods of a StatefulSet have names below a Service",
-    "loadBalancerSourceRanges": "is not kept: the ports are open to all who reach a node",
-    "podAffinity": "is not kept: tasks are placed whatever else runs on a node",
-    "publishNotReadyAddresses": "is kept only with clusterIP: None; here ready tasks alone answer",
-    "runtimeClassName": "is not kept: the tasks get the usual runtime",
-    "subPathExpr": "is not kept, so the whole volume is mounted; write subPath",
-    **dict.fromkeys(
-        (
-            "appProtocol",
-            "deletionTimestamp",
-            "generateName",
-            "restartPolicyRules",
-            "sessionAffinityConfig",
-            "supplementalGroupsPolicy",
-        ),
-        NO_MEANING,
-    ),
-}
-MISSPELT = 0.8
-
-
-def tell_left_out(spot: Spot) -> None:
-    """Remark on what nobody has read of the object at *spot*, and refuse what is misspelt."""
-    for one, known in unread(spot):
-        key = str(one.path[-1])
-        if key in SERVER or _is_usual(key, one):
-            continue
-        close = difflib.get_close_matches(key, map(str, known), 1, MISSPELT)
-        # protocol and protocols, or hostPID and hostIPC, are two things.
-        is_misspelt = close and re.sub("[A-Z]", "", key) != re.sub("[A-Z]", "", close[0])
-        if is_misspelt and key not in FIELDS and key not in USUAL:
-            one.refuse(f"is not known; do you mean {close[0]}?")
-        else:
-            one.remark(FIELDS.get(key, NO_MEANING))
-
-
-def _is_usual(key: str, spot: Spot) -> bool:
-    if isinstance(spot.value, Map):
-        return all(_is_usual(str(name), spot.at(str(name))) for name in spot.value)
-    return USUAL.get(key) == text_of(spot.value)
-
-
 #: Helm's mark of what runs at some times only.
 HOOK = "helm.sh/hook"
 
@@ -172,9 +69,9 @@ class Manifest:
         self.namespace = spot.at("metadata", "namespace").text(namespace)
         path = (f"{self.kind}/{self.name}",)
         self.spot = Spot(spot.value, spot.findings, path, spot.place)
-        for key in ("apiVersion", "kind", *SERVER):
+        for key in ("apiVersion", "kind", "status"):
             self.spot.at(key)
-        for key in ("name", "namespace", "labels", "annotations", *SERVER):
+        for key in ("name", "namespace", "labels", "annotations"):
             self.spot.at("metadata", key)
         if self.kind and not self.name:
             spot.refuse("has no metadata.name")
@@ -198,9 +95,7 @@ class Manifest:
         if times and not any(time.endswith(("install", "upgrade")) for time in times):
             what = "a test" if times[0].startswith("test") else f"a {times[0]} hook"
             return f"is {what} of the chart, and does not run"
-        if self.kind == "Job" and self.spot.at("spec", "suspend").flag():
-            return "is suspended, and is not started"
-        return ""
+        return why_held(self.spot.at("spec")) if self.kind == "Job" else ""
 
     @property
     def is_headless(self) -> bool:
@@ -219,6 +114,34 @@ class Manifest:
         found = {**self.annotations, **self.spot.at("metadata", "labels").pairs()}
         marks = (*SERVER_MARKS, ANNOTATION)
         return {key: value for key, value in found.items() if not key.startswith(marks)}
+
+
+def why_held(job: Spot) -> str:
+    """Why the JobSpec at *job* lets no pod start; "" if it does."""
+    if job.at("suspend").flag():
+        return "is suspended, and is not started"
+    return "" if job.at("parallelism").number(1) else "has parallelism: 0, and is not started"
+
+
+def selects(selector: Spot, labels: Mapping[str, str]) -> bool:
+    """Whether *labels* meet the LabelSelector at *selector*."""
+    wanted = selector.at("matchLabels").pairs()
+    results = [_meets(rule, labels) for rule in selector.at("matchExpressions").each()]
+    return all(results) and wanted.items() <= labels.items()
+
+
+def _meets(rule: Spot, labels: Mapping[str, str]) -> bool:
+    value, values = labels.get(rule.at("key").text()), rule.at("values").texts()
+    results = {
+        "In": value in values,
+        "NotIn": value not in values,
+        "Exists": value is not None,
+        "DoesNotExist": value is None,
+    }
+    operator = rule.at("operator")
+    if operator.text() not in results:
+        operator.refuse(f"must be one of {', '.join(results)}")
+    return results.get(operator.text(), False)
 
 
 def each_object(documents: Iterable[Any], findings: Findings) -> Iterator[Spot]:
@@ -248,6 +171,4 @@ def data_of(one: Manifest) -> dict[str, bytes]:
                 found.setdefault(name, content)
             except ValueError:  # a plain one for letters outside of ASCII
                 one.spot.at(key, name).refuse("is not base64; write the text into stringData")
-    for key in ("type", "immutable"):
-        one.spot.at(key)
     return found

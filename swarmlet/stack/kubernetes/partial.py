@@ -11,7 +11,7 @@ import copy
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from swarmlet.addons.ingress.routes import LABEL as ROUTES
 from swarmlet.model import ORDINAL, OUTSIDE
@@ -31,11 +31,12 @@ def with_kept(stack: Stack, running: Mapping[str, Document]) -> tuple[Stack, lis
     *running* has the specs of the stack's services in the swarm, with names for ids.
     """
     services, said = copy.deepcopy(dict(stack.services)), []
+    in_files = _InFiles.of(stack)
     for name, spec in services.items():
         origins = {origin: list(parts) for origin, parts in stack.origins.get(name, {}).items()}
         current = running.get(name)
         if current and not (_stands_for_outside(spec) or _stands_for_outside(current)):
-            keeper = _Keeper(stack, spec, current, origins)
+            keeper = _Keeper(stack.name, in_files, spec, current, origins)
             ways_in = [*keeper.services(), *keeper.routes()]
             if kept := ", ".join((*ways_in, *keeper.autoscaler())):
                 said.append(
@@ -51,32 +52,55 @@ def with_kept(stack: Stack, running: Mapping[str, Document]) -> tuple[Stack, lis
     return replace(stack, services=services), said
 
 
+class _InFiles(NamedTuple):
+    """The objects of the files, and the published ports and routes that they give to anything."""
+
+    objects: set[str]
+    ports: set[tuple[int, str]]
+    routes: set[str]
+
+    @classmethod
+    def of(cls, stack: Stack) -> _InFiles:
+        specs = stack.services.values()
+        ports = (port for spec in specs for port in spec["EndpointSpec"].get("Ports") or ())
+        return cls(
+            {f"{kind}/{name}" for kind, name in stack.objects},
+            {(one["PublishedPort"], one["Protocol"]) for one in ports if one.get("PublishedPort")},
+            {route.split()[0] for spec in specs for route in _routes(spec["Labels"], ROUTES)},
+        )
+
+
 class _Keeper:
     """Each public method adds parts of *current* to *spec* and *origins*, and names them."""
 
     def __init__(
-        self, stack: Stack, spec: Document, current: Document, origins: dict[str, list[str]]
+        self,
+        namespace: str,
+        in_files: _InFiles,
+        spec: Document,
+        current: Document,
+        origins: dict[str, list[str]],
     ) -> None:
-        self._stack = stack
+        self._namespace = namespace
         self._spec = spec
         self._current = current
         self._origins = origins
         self._before = read_origins(current) or {}
-        self._in_files = {f"{kind}/{name}" for kind, name in stack.objects}
+        self._in_files = in_files
 
     def _keeps(self, part: str, guess: str) -> bool:
         """Whether *part* is of an absent object. Without a record it is taken to be of *guess*."""
         givers = [origin for origin, parts in self._before.items() if part in parts] or [guess]
-        absent = [origin for origin in givers if origin not in self._in_files]
+        absent = [origin for origin in givers if origin not in self._in_files.objects]
         for origin in absent:
             self._origins.setdefault(origin, []).append(part)
         return bool(absent)
 
     def services(self) -> Iterator[str]:
-        spec, current, namespace = self._spec, self._current, self._stack.name
+        spec, current, namespace = self._spec, self._current, self._namespace
         has = _selected_by(spec, namespace)  # also by the note of an export
         had = _selected_by(current, namespace)
-        absent = sorted(one for one in had - has if f"Service/{one}" not in self._in_files)
+        absent = sorted(one for one in had - has if f"Service/{one}" not in self._in_files.objects)
         if not absent:
             return
         endpoint, before = spec["EndpointSpec"], current["EndpointSpec"]
@@ -90,7 +114,7 @@ class _Keeper:
         yield f"the names and ports of Service {', '.join(absent)}"
 
     def _keep_names(self, absent: Collection[str], headless: Collection[str]) -> None:
-        namespace = self._stack.name
+        namespace = self._namespace
         before = {one["Target"]: one.get("Aliases") or () for one in _networks(self._current)}
         tasks = OUTSIDE + tasks_name(self._spec["Name"], with_unready=False)
         for network in (one for one in _networks(self._spec) if before.get(one["Target"])):
@@ -106,15 +130,9 @@ class _Keeper:
 
     def _keep_ports(self, guess: str) -> None:
         """A port that the files give to anything else is not kept."""
-        taken = {
-            (port["PublishedPort"], port["Protocol"])
-            for spec in self._stack.services.values()
-            for port in spec["EndpointSpec"].get("Ports") or ()
-            if port.get("PublishedPort")
-        }
         ports = self._spec["EndpointSpec"].setdefault("Ports", [])
         for port in self._current["EndpointSpec"].get("Ports") or ():
-            is_free = (port.get("PublishedPort"), port["Protocol"]) not in taken
+            is_free = (port.get("PublishedPort"), port["Protocol"]) not in self._in_files.ports
             is_of_service = port["PublishMode"] == "ingress"  # those of the host are the pod's own
             if is_of_service and is_free and port not in ports:
                 ports += [port] if self._keeps(port_text(port), guess) else []
@@ -131,14 +149,13 @@ class _Keeper:
         labels, had = self._spec["Labels"], self._current["Labels"]
         if OWN_ROUTES in labels and OWN_ROUTES not in had and not self._before:
             return  # earlier releases did not note which routes are a workload's own: all may be
-        if not _selected_by(self._spec, self._stack.name):
+        if not _selected_by(self._spec, self._namespace):
             return  # an Ingress leads to a workload only by way of a Service
-        specs = self._stack.services.values()
-        taken = {route.split()[0] for spec in specs for route in _routes(spec["Labels"], ROUTES)}
         kept = [
             route
             for route in _routes(had, ROUTES)
-            if route not in _routes(had, OWN_ROUTES) and route.split()[0] not in taken
+            if route not in _routes(had, OWN_ROUTES)
+            and route.split()[0] not in self._in_files.routes
             if self._keeps(route, f"Ingress/{UNKNOWN}")
         ]
         if kept:

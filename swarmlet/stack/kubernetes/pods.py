@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import math
 import re
+import zlib
 from collections.abc import Mapping
-from decimal import Decimal, InvalidOperation
+from decimal import Decimal
 from typing import Any
 from urllib.parse import quote
 
 from swarmlet.docker.parsing import NANOSECONDS
 from swarmlet.model import ACCESS, ALL, CONTAINER_NAME, ORDINAL, TEMPLATED
 from swarmlet.model.secretenv import NO_FILE, placeholder
-from swarmlet.model.specs import IMAGE_USER
+from swarmlet.model.specs import IMAGE_USER, INITIAL_DELAY
 from swarmlet.stack.document import Spot
 from swarmlet.stack.kubernetes.configmaps import Known
-from swarmlet.stack.kubernetes.nodeaffinity import node_label, read_constraints
+from swarmlet.stack.kubernetes.placement import read_placement
 from swarmlet.stack.kubernetes.probes import LIVENESS, PROBES, read_hooks, read_probe
+from swarmlet.stack.kubernetes.quantities import quantity, read_bytes, read_nano_cpus
 from swarmlet.stack.kubernetes.volumes import check_places, mount_path, volumes_of
 from swarmlet.stack.labels import PASSING, labelled, scoped, share_name
 from swarmlet.stack.sidecars import as_sidecar
@@ -24,10 +26,6 @@ from swarmlet.stack.sidecars import as_sidecar
 # The variables of a container of Kubernetes, and what its pod is told of itself.
 
 
-QUANTITY = re.compile(r"([0-9.]+(?:[eE][0-9]+)?)(m|k|[KMGTPE]i?)?\Z")
-UNITS = {"m": Decimal("0.001"), "k": Decimal(1000)}
-UNITS |= {letter: Decimal(1000) ** power for power, letter in enumerate("KMGTPE", 1)}
-UNITS |= {f"{letter}i": Decimal(1024) ** power for power, letter in enumerate("KMGTPE", 1)}
 #: fieldRef: what a task can know of itself, as templates.
 FIELDS = {
     "metadata.name": "{{.Task.Name}}",
@@ -44,17 +42,6 @@ NAME_LABEL, INDEX_LABEL = "statefulset.kubernetes.io/pod-name", "apps.kubernetes
 POD_INDEX = f"metadata.labels['{INDEX_LABEL}']"
 JOB_INDEX = "metadata.annotations['batch.kubernetes.io/job-completion-index']"
 JOB_VARIABLE = "JOB_COMPLETION_INDEX"
-
-
-def quantity(text: str) -> Decimal:
-    """`500m`, `128Mi`, `1.5`."""
-    found = QUANTITY.match(text)
-    try:
-        if found is not None:
-            return Decimal(found[1]) * UNITS.get(found[2] or "", Decimal(1))
-    except InvalidOperation:
-        pass
-    raise ValueError(f"{text!r} is not a quantity; write for example 500m, 2 or 128Mi")
 
 
 def stateful_fields(name: str) -> dict[str, str]:
@@ -190,9 +177,6 @@ def write_task(
     its kind of workload tells a pod of itself.
     """
     pod = spot.at("spec")
-    pod.at("ephemeralContainers"), pod.at("tolerations")  # there is nothing to tolerate
-    if pod.at("imagePullSecrets"):
-        pod.at("imagePullSecrets").remark("write `swarmlet login`, and --with-registry-auth here")
     containers = list(pod.at("containers").each())
     if not containers:
         pod.at("containers").refuse("is missing; write what to run")
@@ -214,10 +198,7 @@ def write_task(
     for one in (*containers, *first):
         container = _container(namespace, one, pod, known, marks)
         container["Labels"] |= {**meta.at("annotations").pairs(), **labels}
-        resources = {
-            "Limits": _resources(one.at("resources", "limits")),
-            "Reservations": _resources(one.at("resources", "requests")),
-        }
+        resources = _resources(one.at("resources"))
         written = {key: v for key, v in container.items() if v not in ("", [], {}, None)}
         pull = one.at("imagePullPolicy").text()
         usual = "Always" if container["Image"].endswith(":latest") else "IfNotPresent"
@@ -229,15 +210,17 @@ def write_task(
         own |= {"Privileged": True} if one.at("securityContext", "privileged").flag() else {}
         own |= {key: "host" for key in ("Pid", "Ipc") if pod.at(f"host{key.upper()}").flag()}
         own |= {} if pod.at("hostUsers").flag(True) else {"Userns": "private"}
+        own_policy = one.at("restartPolicy")
+        if own_policy.text() not in (("", "Always", "OnFailure") if one in first else ("", policy)):
+            own_policy.refuse("is not supported: the pod's restartPolicy would apply; remove it")
         if one in first:
-            lives_on = one.at("restartPolicy").text() == "Always"
+            lives_on = own_policy.text() == "Always"
             own |= {"Init": True, **({} if lives_on else {"Restart": "on-failure"})}
         elif one is not containers[0] and condition != "any":
             own["Restart"] = condition
-        resources = {key: value for key, value in resources.items() if value}
         parts.append(({"ContainerSpec": written, "Resources": resources}, own))
     (task, own), *others = parts
-    placement = _placement(pod, labels, volumes_of(namespace, pod, known))
+    placement = read_placement(namespace, pod, labels, volumes_of(namespace, pod, known))
     task |= {"RestartPolicy": {"Condition": condition}, "Placement": placement}
     if pod.at("hostNetwork").flag():
         task["Networks"] = [{"Target": "host"}]
@@ -286,7 +269,12 @@ def _container(
 
     own, shared = one.at("securityContext"), pod.at("securityContext")
     user = _user(own, shared, known.as_it_runs(one).get("User", ""))
-    notes = {TEMPLATED: is_templated, IMAGE_USER: user.startswith(":")}
+    liveness = _probe(one, LIVENESS) or {"Test": ["NONE"]}  # never that of the image
+    notes = {
+        TEMPLATED: is_templated,
+        IMAGE_USER: user.startswith(":"),
+        INITIAL_DELAY: liveness.get("StartPeriod"),
+    }
     for context in (own, shared):
         if context.at("runAsNonRoot").flag() and user.partition(":")[0] in ("", "0"):
             context.at("runAsNonRoot").remark("is not checked; write runAsUser")
@@ -303,7 +291,7 @@ def _container(
         "Labels": {label: "" for label, holds in notes.items() if holds},
         "Dir": one.at("workingDir").text(),
         "Env": [f"{name}={value}" for name, value in env.items()],
-        "Hostname": pod.at("hostname").text(),
+        "Hostname": pod.at("hostnameOverride").text(pod.at("hostname").text()),
         "TTY": one.at("tty").flag() or None,
         "OpenStdin": one.at("stdin").flag() or None,
         "ReadOnly": own.at("readOnlyRootFilesystem").flag() or None,
@@ -313,7 +301,7 @@ def _container(
         "Sysctls": {s.at("name").text(): s.at("value").text() for s in shared.at("sysctls").each()},
         **_added_and_dropped(own.at("capabilities")),
         "Privileges": {"NoNewPrivileges": not escalates, **_seccomp(own, shared)},
-        "Healthcheck": _probe(one, LIVENESS) or {"Test": ["NONE"]},  # never that of the image
+        "Healthcheck": liveness,
         "StopSignal": one.at("lifecycle", "stopSignal").text(),
         "StopGracePeriod": pod.at("terminationGracePeriodSeconds").number(30) * NANOSECONDS,
         **_files(namespace, one, pod, known, marks),
@@ -399,60 +387,17 @@ def _device(node: Spot, mount: Spot) -> str:
 
 
 def _resources(spot: Spot) -> Document:
-    found = {
-        "NanoCPUs": int(spot.at("cpu").read(quantity, Decimal(0)) * NANOSECONDS),
-        "MemoryBytes": int(spot.at("memory").read(quantity, Decimal(0))),
-    }
-    return {key: value for key, value in found.items() if value}
-
-
-def _placement(pod: Spot, labels: Mapping[str, str], volumes: list[Spot]) -> Document:
-    placement: Document = {}
-    affinity = pod.at("affinity")
-    required = affinity.at("nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution")
-    constraints = read_constraints(pod.at("nodeSelector").pairs(), required)
-    if node := pod.at("nodeName").text():
-        constraints.append(f"node.hostname=={node}")
-    for volume in volumes:
-        constraints += read_constraints({}, volume.at("nodeAffinity", "required"))
-    wishes = affinity.at("nodeAffinity", "preferredDuringSchedulingIgnoredDuringExecution")
-    if wishes:
-        wishes.remark("is not kept: only what is required of a node is")
-    anti, when = affinity.at("podAntiAffinity"), "DuringSchedulingIgnoredDuringExecution"
-    hard = [*anti.at(f"required{when}").each()]
-    soft = [one.at("podAffinityTerm") for one in anti.at(f"preferred{when}").each()]
-    soft += [*pod.at("topologySpreadConstraints").each()]
-    apart = [_topology(one, labels) for one in hard]
-    if any("hostname" in key for key in apart):
-        placement["MaxReplicas"] = 1
-    for term, key in zip(hard, apart, strict=True):
-        if key and "hostname" not in key:
-            term.at("topologyKey").remark(
-                "is not kept: tasks can be required to differ only in their host; write "
-                "topologySpreadConstraints to spread them"
-            )
-    soft_keys = [_topology(one, labels) for one in soft]
-    # Tasks are spread over hosts anyway.
-    spread = [key for key in dict.fromkeys(soft_keys) if key and "hostname" not in key]
-    if spread:
-        placement["Preferences"] = [
-            {"Spread": {"SpreadDescriptor": node_label(key)}} for key in spread
-        ]
-    return {**({"Constraints": constraints} if constraints else {}), **placement}
-
-
-def _topology(term: Spot, labels: Mapping[str, str]) -> str:
-    """What the tasks are to differ in; "" if *term* is about the pods of others."""
-    selector = term.at("labelSelector")
-    wanted = selector.at("matchLabels").pairs()
-    for rule in selector.at("matchExpressions").each():
-        values = rule.at("values").texts()
-        key, operator = rule.at("key").text(), rule.at("operator").text()
-        wanted[key] = labels.get(key, "") if labels.get(key) in values else operator
-    if selector and not wanted.items() <= labels.items():
-        selector.remark("is about other pods; here only tasks of one service are kept apart")
-        return ""
-    return term.at("topologyKey").text()
+    """As in Kubernetes, a resource that has a limit and no request requests its limit."""
+    found: dict[str, Document] = {}
+    for name, field, read in (
+        ("cpu", "NanoCPUs", read_nano_cpus),
+        ("memory", "MemoryBytes", read_bytes),
+    ):
+        limit, request = spot.at("limits", name), spot.at("requests", name)
+        for key, given in (("Limits", limit), ("Reservations", request or limit)):
+            if amount := read(given):
+                found.setdefault(key, {})[field] = amount
+    return found
 
 
 def _files(
@@ -643,7 +588,7 @@ def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> D
         volume.at("ephemeral")
         empty = volume.at("emptyDir")
         in_memory = empty.at("medium").text() == "Memory"
-        size = int(empty.at("sizeLimit").read(quantity, Decimal(0))) if in_memory else 0
+        size = read_bytes(empty.at("sizeLimit")) if in_memory else 0
         if _is_shared(pod, volume.at("name").text()) or not in_memory:
             # With the id of the task in front it is the task's alone, and goes with it.
             written["Source"] = PASSING + volume.at("name").text()
@@ -656,13 +601,16 @@ def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> D
         elif in_memory:
             written = _in_memory(mount, size)
     elif (share := volume.at("nfs")).is_given:
+        flags = volume.at("mountOptions").texts()
         options = {
             "type": "nfs",
-            "o": f"addr={share.at('server').text()}",
+            "o": ",".join([f"addr={share.at('server').text()}", *flags]),
             "device": f":{share.at('path').text()}",
         }
         usual = share_name(share.at("server").text(), share.at("path").text())
-        written["Source"] = scoped(namespace, name or usual)
+        # The options of a volume cannot change, so other options need another volume.
+        suffix = f"-{zlib.crc32(options['o'].encode()):08x}" if flags else ""
+        written["Source"] = scoped(namespace, (name or usual) + suffix)
         written["VolumeOptions"] = _driven(namespace, options, {})
         written["VolumeOptions"] |= {"Subpath": part, "NoCopy": True} if part else {}
     else:

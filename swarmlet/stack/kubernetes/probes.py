@@ -36,10 +36,11 @@ def read_probe(container: Spot, key: str) -> Document | None:
     if not test:
         probe.remark("cannot be asked from inside the container: write exec with a command")
         return None
-    times = {
-        field: probe.at(word).number(usual) * NANOSECONDS for field, (word, usual) in TIMES.items()
+    times = {  # 0 means the default, too
+        field: (probe.at(word).number() or usual) * NANOSECONDS
+        for field, (word, usual) in TIMES.items()
     }
-    return {"Test": test, "Retries": probe.at("failureThreshold").number(3), **times}
+    return {"Test": test, "Retries": probe.at("failureThreshold").number() or 3, **times}
 
 
 def write_probe(check: Document) -> Document | None:
@@ -64,7 +65,7 @@ def read_hooks(container: Spot) -> Document:
             found[field] = [{"Command": command}]
         elif seconds := hook.at("sleep", "seconds").number():
             found[field] = [{"Command": ["sleep", str(seconds)]}]
-        elif web and web.at("host").text() in ("", "localhost", "127.0.0.1"):
+        elif web:
             found[field] = [{"Command": _request(container, web)}]
         elif hook:
             hook.remark("cannot be asked from inside the container: write exec with a command")

@@ -26,21 +26,41 @@ class Workload(NamedTuple):
     ports: Mapping[str, int]  # of its containers, by name
 
 
+class _PodIndex:
+    """Finds workloads by name and by labels, so that no Service has to look at all of them."""
+
+    def __init__(self, pods: Iterable[Workload]) -> None:
+        self.named = {(pod.manifest.namespace, pod.manifest.name): pod for pod in pods}
+        self._labelled: dict[tuple[str, tuple[str, str] | None], list[Workload]] = {}
+        for (namespace, _), pod in self.named.items():
+            for label in (None, *pod.labels.items()):
+                self._labelled.setdefault((namespace, label), []).append(pod)
+
+    def selected(self, namespace: str, selector: Mapping[str, str]) -> list[Workload]:
+        labels = (pair for pair in selector.items() if pair[0] not in (NAME_LABEL, INDEX_LABEL))
+        groups = (self._labelled.get((namespace, label), []) for label in (None, *labels))
+        return [
+            pod
+            for pod in min(groups, key=len)
+            if selector.items() <= {**pod.labels, **_member(selector, pod)}.items()
+        ]
+
+
 def add_services(
     found: Sequence[Manifest], pods: Sequence[Workload], services: dict[str, dict[str, Document]]
 ) -> dict[str, dict[str, Backend]]:
     """Read the Services among *found*. Both *services* and the result are by namespace and name."""
     backends: dict[str, dict[str, Backend]] = {}
     served: list[tuple[Manifest, Document]] = []
+    index = _PodIndex(pods)
     for one in (one for one in found if one.kind == "Service"):
         if one.spot.at("spec", "type").text() == "ExternalName":
             _stand_for(one, services.setdefault(one.namespace, {}))
             continue
-        mine = [pod for pod in pods if pod.manifest.namespace == one.namespace]
-        chosen = _choose(one, mine)
-        for pod in mine if chosen else ():
-            if pod.manifest.name == one.name and pod not in chosen:  # the name is the Service's
-                _set_aliases(pod.spec, (a for a in _aliases(pod.spec) if a != one.name))
+        chosen = _choose(one, index)
+        namesake = index.named.get((one.namespace, one.name))
+        if chosen and namesake and namesake not in chosen:  # the name is the Service's
+            _set_aliases(namesake.spec, (a for a in _aliases(namesake.spec) if a != one.name))
         if _name_member(one, chosen):
             chosen = []
         backends.setdefault(one.namespace, {})[one.name] = _service(one, chosen)
@@ -117,7 +137,7 @@ def _member(selector: Mapping[str, str], pod: Workload) -> dict[str, str]:
     return {NAME_LABEL: f"{pod.manifest.name}-{number}", INDEX_LABEL: number}
 
 
-def _choose(one: Manifest, pods: Sequence[Workload]) -> list[Workload]:
+def _choose(one: Manifest, pods: _PodIndex) -> list[Workload]:
     """The workloads behind a Service.
 
     Its name gives the virtual address of each, so one that cannot answer would refuse its share
@@ -128,7 +148,7 @@ def _choose(one: Manifest, pods: Sequence[Workload]) -> list[Workload]:
     if not selector:
         spot.remark("is missing, so the name leads nowhere; for a host outside write ExternalName")
         return []
-    chosen = [p for p in pods if selector.items() <= {**p.labels, **_member(selector, p)}.items()]
+    chosen = pods.selected(one.namespace, selector)
     if not chosen:
         spot.remark("selects no pod in these files, and so it has no effect")
     if one.is_headless:
@@ -161,6 +181,8 @@ def _service(one: Manifest, chosen: Sequence[Workload]) -> Backend:
     """Give its names and ports to the *chosen* workloads."""
     known: dict[str, int] = {}
     spot, names = one.spot.at("spec"), _names_of(one)
+    if (unready := spot.at("publishNotReadyAddresses")).flag() and not one.is_headless:
+        unready.remark("is kept only with clusterIP: None; here ready tasks alone answer")
     for spec in (pod.spec for pod in chosen):
         hostname = spec["TaskTemplate"]["ContainerSpec"].get("Hostname", "")
         own = [f"{hostname}.{name}" for name in names] if ORDINAL in hostname else []
@@ -191,9 +213,12 @@ def _open(kind: str, port: Spot, listening: Sequence[tuple[Document, int]]) -> N
     if kind not in ("LoadBalancer", "NodePort") or not listening:
         return
     (spec, inner), *others = listening
-    outer = port.at("nodePort" if kind == "NodePort" else "port").number()
-    _publish(spec, outer, inner, _protocol(port), "ingress")
-    note_origin(spec, port, port_text(spec["EndpointSpec"]["Ports"][-1]))
+    node_port = port.at("nodePort").number()
+    # A load balancer has a port on the nodes as well, which matters only if the file chooses it.
+    ports = [node_port] if kind == "NodePort" else [port.at("port").number(), node_port or None]
+    for outer in dict.fromkeys(one for one in ports if one is not None):
+        _publish(spec, outer, inner, _protocol(port), "ingress")
+        note_origin(spec, port, port_text(spec["EndpointSpec"]["Ports"][-1]))
     if names := ", ".join(other["Name"] for other, _ in others):
         port.remark(f"from outside the swarm it leads to {spec['Name']} alone, and not to {names}")
 
@@ -217,7 +242,7 @@ def _stand_for(one: Manifest, services: dict[str, Document]) -> None:
     That is a service without tasks, so it comes, changes and goes without touching others.
     """
     spot = one.spot.at("spec")
-    spot.at("ports"), spot.at("sessionAffinity")
+    spot.at("ports")
     outside = spot.at("externalName")
     target = outside.text().rstrip(".")
     if not OUTSIDE_NAME.match(target) or target.rpartition(".")[2].isdecimal():

@@ -7,11 +7,13 @@ its data is, but not of which claim: they only serve to notice that an apply wou
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from swarmlet.model.localvolumes import is_of_one_node
 from swarmlet.stack.document import Spot
 from swarmlet.stack.kubernetes.configmaps import Key, Known
+from swarmlet.stack.kubernetes.objects import selects
+from swarmlet.stack.kubernetes.quantities import read_bytes
 from swarmlet.stack.labels import scoped
 from swarmlet.stack.sidecars import all_containers
 
@@ -20,35 +22,62 @@ Document = dict[str, Any]
 OF_NODE = "the volume "
 
 
+class _Storage(NamedTuple):
+    """What a claim asks for, or what a PersistentVolume offers."""
+
+    spec: Spot
+    storage_class: str
+    size: int  # 0 if the file names none
+    modes: frozenset[str]
+
+    @classmethod
+    def read(cls, spot: Spot, *size: str) -> _Storage:
+        spec = spot.at("spec")
+        modes = frozenset(spec.at("accessModes").texts())
+        return cls(spec, spec.at("storageClassName").text(), read_bytes(spec.at(*size)), modes)
+
+    def satisfies(self, claim: _Storage) -> bool:
+        has_modes = not self.modes or claim.modes <= self.modes
+        return has_modes and (not self.size or claim.size <= self.size)
+
+
 def bind(claims: Mapping[Key, Spot], volumes: Mapping[str, Spot]) -> dict[Key, Spot]:
-    """The spec of the PersistentVolume of each claim that has one: by name, or one that fits."""
-    for volume in volumes.values():
-        for field in ("capacity", "accessModes", "volumeMode", "persistentVolumeReclaimPolicy"):
-            volume.at("spec", field)
-        volume.at("spec", "storageClassName"), volume.at("spec", "claimRef")
-    free, bound = dict(volumes), {}
-    for fits in (_is_named, _is_selected):
-        for key, claim in claims.items():
-            name = next(
-                (
-                    name
-                    for name, one in free.items()
-                    if fits(claim, one) and _is_open_to(key[0], one)
-                ),
-                None,
-            )
-            if key not in bound and name is not None:
-                bound[key] = free.pop(name).at("spec")
-    for key, claim in claims.items():
-        asked = claim.at("spec", "volumeName") or claim.at("spec", "selector")
+    """Return the spec of the PersistentVolume of each claim that has one.
+
+    A claim gets the volume that it names or that names it. Otherwise, as in Kubernetes, it gets the
+    smallest of those that satisfy it, and prefers those with few access modes.
+    """
+    offers = {name: _Storage.read(one, "capacity", "storage") for name, one in volumes.items()}
+    named = _bind_by_name(claims, volumes)
+    bound = {key: offers.pop(name).spec for key, name in named.items()}
+    free = sorted(
+        (name for name, offer in offers.items() if not offer.spec.at("claimRef", "name")),
+        key=lambda name: (len(offers[name].modes), offers[name].size),
+    )
+    for key, spot in claims.items():
+        claim = _Storage.read(spot, "resources", "requests", "storage")
+        wanted, selector = claim.spec.at("volumeName"), claim.spec.at("selector")
+        class_name = claim.spec.at("storageClassName")  # "" is a class, too
+        if key in bound or not (wanted or selector or class_name.is_given):
+            continue
+        asked = wanted or selector
+        for name in () if wanted else free:
+            if offers[name].storage_class == claim.storage_class and _is_selected(
+                key[0], selector, volumes[name]
+            ):
+                asked = asked or claim.spec
+                if offers[name].satisfies(claim):
+                    bound[key] = offers.pop(name).spec
+                    free.remove(name)
+                    break
         if asked and key not in bound:
             asked.remark(
                 "no PersistentVolume in these files is free for it, so it is a node's volume"
             )
-    for volume in free.values():
-        for field in ("hostPath", "local", "nfs", "nodeAffinity"):
-            volume.at("spec", field)
-        volume.remark(
+    for name, offer in offers.items():
+        for field in ("hostPath", "local", "nfs", "nodeAffinity", "mountOptions"):
+            offer.spec.at(field)
+        volumes[name].remark(
             "is not used: name it as volumeName in a PersistentVolumeClaim of these files; "
             "volumeClaimTemplates always get volumes of their nodes"
         )
@@ -60,53 +89,35 @@ def find_settled(
 ) -> set[Key]:
     """The claims whose place is not guessed: they have a volume by name, or ask for none."""
     ways = "volumeName", "selector", "storageClassName"
-    return {
+    return _bind_by_name(claims, volumes).keys() | {
         key
         for key, claim in claims.items()
-        if (key in bound and any(_is_named(claim, one) for one in volumes.values()))
-        or not (key in bound or any(claim.at("spec", how) for how in ways))
+        if not (key in bound or any(claim.at("spec", how) for how in ways))
     }
 
 
-def _is_named(claim: Spot, volume: Spot) -> bool:
-    return (
-        claim.at("spec", "volumeName").text() == volume.at("metadata", "name").text()
-        or volume.at("spec", "claimRef", "name").text() == claim.at("metadata", "name").text()
-    )
+def _bind_by_name(claims: Mapping[Key, Spot], volumes: Mapping[str, Spot]) -> dict[Key, str]:
+    """Return the volume of each claim that has it as volumeName, or is its claimRef."""
+    reserved: dict[str, list[str]] = {}  # by the name of the claim
+    for name, volume in volumes.items():
+        reserved.setdefault(volume.at("spec", "claimRef", "name").text(), []).append(name)
+    free, bound = dict(volumes), {}
+    for key, claim in claims.items():
+        for name in (claim.at("spec", "volumeName").text(), *reserved.get(key[1], ())):
+            if name in free and _is_open_to(key[0], free[name]):
+                bound[key] = name
+                del free[name]
+                break
+    return bound
 
 
 def _is_open_to(namespace: str, volume: Spot) -> bool:
     return volume.at("spec", "claimRef", "namespace").text(namespace) == namespace
 
 
-def _class_of(one: Spot) -> str:
-    return one.at("spec", "storageClassName").text()
-
-
-def _is_like(claim: Spot, volume: Spot) -> bool:
-    """Whether they are of one class, and neither is meant for another."""
-    is_taken = claim.at("spec", "volumeName") or volume.at("spec", "claimRef", "name")
-    return not is_taken and _class_of(claim) == _class_of(volume)
-
-
-def _is_selected(claim: Spot, volume: Spot) -> bool:
-    selector, labels = claim.at("spec", "selector"), volume.at("metadata", "labels").pairs()
-    return (
-        (bool(selector) or claim.at("spec", "storageClassName").is_given)  # "" is a class, too
-        and _is_like(claim, volume)
-        and selector.at("matchLabels").pairs().items() <= labels.items()
-        and all(_holds(rule, labels) for rule in selector.at("matchExpressions").each())
-    )
-
-
-def _holds(rule: Spot, labels: Mapping[str, str]) -> bool:
-    value, values = labels.get(rule.at("key").text()), rule.at("values").texts()
-    return {
-        "In": value in values,
-        "NotIn": value not in values,
-        "Exists": value is not None,
-        "DoesNotExist": value is None,
-    }.get(rule.at("operator").text(), False)
+def _is_selected(namespace: str, selector: Spot, volume: Spot) -> bool:
+    labels = volume.at("metadata", "labels").pairs()
+    return selects(selector, labels) and _is_open_to(namespace, volume)
 
 
 def mount_path(mount: Spot) -> str:
@@ -234,7 +245,7 @@ def _place_of_mount(mount: Document) -> str:
     options = _driver_options(mount)
     root = f"{OF_NODE}{source}"
     if options.get("type") == "nfs" and options.get("o", "").startswith("addr="):
-        root = options["o"].removeprefix("addr=") + options.get("device", "")
+        root = options["o"].removeprefix("addr=").partition(",")[0] + options.get("device", "")
     return _below(root, volume.get("Subpath") or "")
 
 
