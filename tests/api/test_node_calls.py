@@ -268,7 +268,7 @@ async def test_tokens_are_shown_rotated_and_made(api: Api) -> None:
 
 async def test_leave_init_and_join_change_this_node(api: Api) -> None:
     reply = await api.call("POST", "/swarm/init", {})
-    assert (reply.status, "already part of a swarm" in reply.message) == (503, True)
+    assert (reply.status, 'swarm. Use "docker swarm leave"' in reply.message) == (503, True)
     reply = await api.call("POST", "/swarm/leave")
     assert "add --force" in reply.message
     assert (await api.call("POST", "/swarm/leave?force=1")).status == 200
@@ -388,7 +388,7 @@ async def test_bad_archives_and_names_are_refused(api: Api) -> None:
         (
             "/images/create?fromImage=x&platform=linux/vax",
             b"",
-            "this CPU architecture is not known",
+            "unknown operating system or architecture",
         ),
         ("/images/create?fromImage=x&platform={", b"", "platform: "),
         ('/images/create?fromImage=x&platform={"os":' + "[" * 12_000, b"", "platform: "),

@@ -436,6 +436,7 @@ async def test_what_cannot_be_is_refused_by_name() -> None:
             (["--device", "/dev/zero:/dev/null"], "/dev/null is a device that every container has"),
             (["--ip", "10.0.0.1"], "user defined networks only"),
             (["--log-driver", "splunk"], "log driver 'splunk' is not supported"),
+            (["--log-driver", "nosuch"], 'logging plugin nosuch: plugin "nosuch" not found'),
             (["--log-opt", "max-size=0"], "max-size: '0' is too little"),
             (["--log-opt", "max-file=abc"], "max-file: 'abc' is not a number"),
             (["--log-opt", "mode=x"], "mode: 'x' is not blocking or non-blocking"),

@@ -28,6 +28,7 @@ from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.exectable import ExecTable
 from swarmlet.api.containers.projects import Projects
 from swarmlet.api.http.call import ENDS, Call, Handler, OnAnyManager, Route
+from swarmlet.api.http.dockerwording import in_dockers_words
 from swarmlet.api.http.forwarding import forward
 from swarmlet.api.http.idempotency import Once, Tries
 from swarmlet.api.http.rights import Forward, Refuse, Right, Serve, decide
@@ -131,7 +132,8 @@ class Router:
         except Exception as exc:
             cause = leaf_of(exc)  # a handler's nursery wraps its refusals
             error = as_api_error(cause if isinstance(cause, Exception) else exc, request)
-            answer = error_response(error.status, str(error))
+            message = str(error) if request.is_of_own_cli else in_dockers_words(str(error))
+            answer = error_response(error.status, message)
         return self._finished(answer, request)
 
     async def _respond(self, request: Request) -> Answer:
