@@ -200,8 +200,8 @@ async def test_a_network_may_have_ipv6_alone() -> None:
     async with box() as b:
         assert "needs --ipv6" in await b.refused("network", "create", "--ipv4=false", "lane")
         await b.docker("network", "create", "--ipv4=false", "--ipv6", "lane")
-        shown = "{{.EnableIPv4}} {{.EnableIPv6}} {{len .IPAM.Config}}"
-        assert await b.out("network", "inspect", "-f", shown, "lane") == "false true 1"
+        shown = "{{.EnableIPv4}} {{.EnableIPv6}} {{len .IPAM.Config}} {{json .IPAM.Options}}"
+        assert await b.out("network", "inspect", "-f", shown, "lane") == "false true 1 null"
         on_lane = ("--network", "lane", "busybox")
         ports = ("-p", "9000:80")
         await b.docker("run", "-d", "--name", "web", *ports, *on_lane, *SERVE, "-p", "[::]:80")

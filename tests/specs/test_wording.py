@@ -106,6 +106,17 @@ async def test_empty_options_of_a_mount_are_shown_to_every_client(node: Leader) 
     assert (await update(node, listed["Spec"]))["Spec"] == written
 
 
+async def test_platforms_and_an_selinux_context_are_shown_to_every_client(node: Leader) -> None:
+    await create(node, "service", ODD)
+    written = (await shown(node))["Spec"]
+    (listed,) = (await node.ask("GET", "/services"))[1]
+    for spec in (listed["Spec"], (await shown(node, "insertDefaults=true"))["Spec"]):
+        task = spec["TaskTemplate"]
+        assert task["Placement"]["Platforms"] == TASK["Placement"]["Platforms"]
+        assert task["ContainerSpec"]["Privileges"] == CONTAINER["Privileges"]
+    assert (await update(node, listed["Spec"]))["Spec"] == written
+
+
 async def test_a_zero_that_was_given_is_shown_to_every_client(node: Leader) -> None:
     """Ansible does not say insertDefaults, and to it a zero differs from nothing."""
     zeros: dict[str, Any] = {

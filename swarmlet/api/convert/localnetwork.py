@@ -292,7 +292,7 @@ def write_local_network(network: LocalNetwork) -> dict[str, Any]:
         configs.append(config)
     configs += write_unused(network.unused)
     row = _write(network.name, network.id, network.driver, timestamp(network.created_at), configs)
-    row["IPAM"]["Options"] = dict(network.ipam_options)
+    row["IPAM"]["Options"] = dict(network.ipam_options) or None
     return {
         **row,
         "EnableIPv4": network.has_ipv4,

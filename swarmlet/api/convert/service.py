@@ -573,6 +573,15 @@ def write_service_spec(spec: ServiceSpec) -> dict[str, Any]:
     for part, name in (("RestartPolicy", "Window"), ("Resources", "MemorySwappiness")):
         if text := spec.as_written.get(f"TaskTemplate.{part}.{name}"):
             document["TaskTemplate"][part].setdefault(name, json.loads(text))
+    # Nor are a platform's spelling and an SELinux context, which Docker returns as it stored them.
+    for index, platform in enumerate(document["TaskTemplate"]["Placement"].get("Platforms", ())):
+        for name in ("Architecture", "OS"):
+            if text := spec.as_written.get(f"TaskTemplate.Placement.Platforms.{index}.{name}"):
+                platform[name] = json.loads(text) or ""
+    if text := spec.as_written.get("TaskTemplate.ContainerSpec.Privileges.SELinuxContext"):
+        container = document["TaskTemplate"]["ContainerSpec"]
+        privileges = container.setdefault("Privileges", {"NoNewPrivileges": True})
+        privileges["SELinuxContext"] = json.loads(text)
     if not spec.is_job:
         document["UpdateConfig"] = _write_update(spec.update)
         document["RollbackConfig"] = _write_update(spec.rollback)
