@@ -206,7 +206,7 @@ class Child(Launcher):
             # move_mount(2) says EINVAL for many things: looked at only now, since most go well.
             if stat.S_ISDIR(self.kernel.stat(target).st_mode) == is_folder:
                 raise
-            here, there = ("folder", "file") if is_folder else ("file", "folder")
+            here, there = ("directory", "file") if is_folder else ("file", "directory")
             text = f"cannot mount a {here} on {target}, which is a {there} in the container"
             raise LaunchError(errno.ENOTDIR, text, target) from None
         self.kernel.close(fd)
