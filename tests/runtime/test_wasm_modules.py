@@ -5,7 +5,10 @@ from __future__ import annotations
 import errno
 import os
 import struct
+import threading
+import time
 import tracemalloc
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -144,6 +147,31 @@ def test_the_program_compiles_again_for_a_processor_with_other_features(
         cpuinfo.write_text(f"processor\t: 0\ncpu MHz\t\t: {clock}\n{name}: {features}\n")
         wasmtimecli.prepare(Mock(), "/bin/sh", "", str(tmp_path / "modules"), [], ["/a.wasm"])
         assert compiler.call_count == compiled
+
+
+def test_replicas_that_start_together_compile_their_module_once(tmp_path, monkeypatch):
+    replicas, calls = 4, []
+    all_looked = threading.Barrier(replicas)
+
+    def look(*_):
+        all_looked.wait()
+        return HELLO
+
+    def compile_slowly(*_):
+        calls.append(1)
+        time.sleep(0.1)
+        return b"\x7fELF"
+
+    def prepare(_):
+        wasmtimecli.prepare(Mock(), "/bin/sh", "", str(tmp_path / "modules"), [], ["/a.wasm"])
+
+    (tmp_path / wasmtimecli.RELEASE).write_text("36")
+    monkeypatch.setattr(wasmtimecli, "copy_of", lambda *_: str(tmp_path))
+    monkeypatch.setattr(wasmtimecli, "look", look)
+    monkeypatch.setattr(wasmtimecli, "compile_apart", compile_slowly)
+    with ThreadPoolExecutor(replicas) as pool:
+        list(pool.map(prepare, range(replicas)))
+    assert len(calls) == len(list((tmp_path / "modules").iterdir())) == 1
 
 
 def test_a_module_that_does_not_fit_does_not_keep_the_disk_full(

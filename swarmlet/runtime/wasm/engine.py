@@ -36,6 +36,7 @@ from swarmlet.runtime.wasm.modules import (
     keep_as,
     kept_whole,
     look,
+    one_compiler,
     refusal,
     refusal_of_compiler,
 )
@@ -87,13 +88,22 @@ def prepare(kernel: Linux, folder: str, layers: Sequence[str], paths: Sequence[s
     if data.startswith(COMPONENT) or ACCEPT.encode() in data:
         _import_server()
     stem = f"{folder}/{hashlib.sha256(data).hexdigest()}"
+    if code := _compiled_before(data, stem):
+        return code
+    with one_compiler(stem):
+        return _compiled_before(data, stem) or Code(
+            data, keep_as(stem, compile_apart(kernel, data))
+        )
+
+
+def _compiled_before(data: bytes, stem: str) -> Code | None:
     for kept in kept_whole(stem):
-        # The engine refuses what another release of it, or another processor's, has made.
+        # The engine refuses what another release of it has made, or was made for another CPU.
         with suppress(OSError, wasmtime.WasmtimeError):
             code = Code(data, kept)
             os.utime(kept)
             return code
-    return Code(data, keep_as(stem, compile_apart(kernel, data)))
+    return None
 
 
 def _import_server() -> None:

@@ -6,10 +6,11 @@ The same for both engines: the package (engine.py) and the program (wasmtimecli.
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import stat
 import sys
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 from swarmlet.files.checksums import sum_of, sum_of_file
 from swarmlet.runtime.linux import LaunchError
@@ -90,6 +91,19 @@ def kept_whole(stem: str) -> Iterator[str]:
         with suppress(OSError):
             if path == f"{stem}-{sum_of_file(path)}":
                 yield path
+
+
+@contextmanager
+def one_compiler(stem: str) -> Iterator[None]:
+    """Have replicas that start together wait for the first one, and then use what it compiled."""
+    os.makedirs(os.path.dirname(stem), 0o700, exist_ok=True)
+    with open(f"{stem}.lock", "wb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        try:
+            yield
+        finally:
+            with suppress(FileNotFoundError):  # those that wait have it open already
+                os.unlink(lock.name)
 
 
 def keep_as(stem: str, compiled: bytes) -> str:

@@ -46,6 +46,7 @@ from swarmlet.runtime.wasm.modules import (
     kept_whole,
     look,
     oldest_beside,
+    one_compiler,
     package,
     refusal_of_compiler,
 )
@@ -227,7 +228,8 @@ def prepare(
     if kept := next(kept_whole(stem), ""):
         os.utime(kept)
     else:
-        kept = keep_as(stem, compile_apart(kernel, engine, data))
+        with one_compiler(stem):
+            kept = next(kept_whole(stem), "") or keep_as(stem, compile_apart(kernel, engine, data))
     engine.compiled = _show(kernel, kept)
     engine.digest = hashlib.sha256(data).digest()
     return engine
