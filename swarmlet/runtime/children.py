@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from swarmlet.runtime.channels import Channel
     from swarmlet.runtime.cloning import Newborn
 
 LIFE_FILE, EXIT_FILE = "life.json", "exit.json"

@@ -559,10 +559,6 @@ def run() -> int:
         return 128 + signal.SIGINT
 
 
-if __name__ == "__main__":
-    main()
-
-
 # The process of an `exec`: a document of its own or the container's, with flags.
 
 
@@ -630,3 +626,7 @@ def subgroups_of(options: Options) -> dict[str, str]:
                 raise UsageError("--cgroup: give one PATH, or CONTROLLER:PATH once for each")
             found[name] = "".join(f"/{part}" for part in parts)
     return found
+
+
+if __name__ == "__main__":
+    main()
