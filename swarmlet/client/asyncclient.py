@@ -1,7 +1,7 @@
 """An asynchronous client of this host's daemon, for add-ons such as the ingress.
 
 The gateway of functions and the runtime interface of Kubernetes are such programs. Each call has a
-connection of its own, which ends with it. Raises what client.py raises: its texts are for users.
+connection of its own, which ends with it. Raises what sync.py raises: its texts are for users.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import trio
 
 from swarmlet.client.sync import (
     ANSWER_SECONDS,
+    USER_AGENT,
     Refused,
     Unreachable,
     message_of,
@@ -25,7 +26,7 @@ from swarmlet.client.sync import (
 from swarmlet.http.exchange import Body, Headers, RawStream
 from swarmlet.http.upstream import Broken, Head, Upstream
 
-JSON = (("Content-Type", "application/json"),)
+HEADERS = (("User-Agent", USER_AGENT), ("Content-Type", "application/json"))
 
 
 class Daemon:
@@ -118,7 +119,7 @@ class Daemon:
             head = await upstream.request(
                 method,
                 target_of(path, query),
-                headers=(*JSON, *headers),
+                headers=(*HEADERS, *headers),
                 body=None if document is None else Body.of(sent),
                 upgrade=upgrade,
             )

@@ -9,6 +9,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from swarmlet.client.asyncclient import HEADERS
 from swarmlet.client.sync import target_of
 from swarmlet.http.serving import serve_stream
 from swarmlet.http.upstream import Upstream
@@ -34,11 +35,11 @@ async def path(web: Api, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str
     return f"/containers/{id_}/logs"
 
 
-async def chunks(api: Api, target: str) -> list[list[str]]:
+async def chunks(api: Api, target: str, headers=()) -> list[list[str]]:
     """Those of the first two lines."""
     upstream = Upstream(api.connect())
     found: list[list[str]] = []
-    await upstream.request("GET", target)
+    await upstream.request("GET", target, headers=headers)
     while sum(map(len, found)) < 2 and (chunk := await upstream.receive()):
         found.append(lines(chunk))
     await upstream.aclose()
@@ -66,7 +67,7 @@ async def test_since_and_until_are_exact(api: Api, path: str, first: int) -> Non
 
 async def test_our_own_clients_get_a_write_as_it_is(api: Api, path: str) -> None:
     target = target_of(path, {"stdout": True, "timestamps": True, "tail": 2})
-    assert await chunks(api, target) == [[f"{timestamp(AT)} {n}" for n in (2998, 2999)]]
+    assert await chunks(api, target, HEADERS) == [[f"{timestamp(AT)} {n}" for n in (2998, 2999)]]
 
 
 async def test_details_stand_between_time_and_line(api: Api, path: str) -> None:

@@ -421,7 +421,7 @@ async def test_containers_carry_dockers_names_and_labels(running: Api) -> None:
     # Docker's client asks for a container first, and shall find the task.
     whole, docker = f"/v1.44/containers/{task.id}/json", (("User-Agent", "Docker-Client/26.1.5"),)
     assert (await running.call("GET", whole, headers=docker)).status == 404
-    assert (await running.call("GET", whole)).status == 200, "our first client has no User-Agent"
+    assert (await running.call("GET", whole)).status == 200
     assert (await running.call("GET", f"/v1.44/tasks/{task.id}")).json["ID"] == task.id
     assert (
         await running.call("GET", f"/v1.44/containers/{task.id[:12]}/json", headers=docker)
