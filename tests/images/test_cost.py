@@ -57,7 +57,7 @@ async def test_opening_handles_each_image_once(
     )
     again = ImageStore(tmp_path)
     await again.open()
-    assert copies.call_count <= MANY
+    assert copies.call_count <= 2 * MANY  # its row of the table, and its record
     assert catalogs.call_count <= 1
     assert again.images() == store.images()
 
@@ -98,13 +98,11 @@ async def test_a_prune_lets_other_work_go_on_and_spares_what_is_needed_meanwhile
     assert all(map(store.has, left))
 
 
-async def test_a_change_does_not_look_at_the_other_images(
-    store: ImageStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_change_does_not_look_at_the_other_images(store: ImageStore) -> None:
     short_id = store.resolve("app:0").id[7:19]
     other = store.resolve("app:5")
     for name in ("manifest", "content", "chain"):
-        monkeypatch.setattr(other, name, None)
+        object.__setattr__(other, name, None)
     await store.tag("app:1", "app:new")
     await store.remove(short_id)
     image = await store.import_rootfs(stream(tar_of(("b", b"2"))), reference="b")

@@ -260,7 +260,7 @@ MUTANTS = [
     ),
     Mutant(
         "replaced_entry_found_on_the_disk",
-        "tasks.py",
+        "entryindex.py",
         "del older.firsts[kept:], older.offsets[kept:]",
         "pass",
         "test_old_entries -k reads_as_one",

@@ -313,8 +313,8 @@ def fails(script: str, place: Path) -> bool:
 def place(tmp_path: Path) -> Path:
     """A copy of the protocol, beside the tests as they are."""
     shutil.copytree(ROOT / "swarmlet" / "swim", tmp_path / "swarmlet" / "swim")
-    for file in ("__init__.py", "records.py", "ipv6.py"):
-        shutil.copy(ROOT / "swarmlet" / file, tmp_path / "swarmlet")
+    shutil.copytree(ROOT / "swarmlet" / "util", tmp_path / "swarmlet" / "util")
+    shutil.copy(ROOT / "swarmlet" / "__init__.py", tmp_path / "swarmlet")
     (tmp_path / "tests").symlink_to(ROOT / "tests")
     return tmp_path
 

@@ -60,6 +60,8 @@ class Swarm:
         self.made: list[trio.SocketStream] = []
 
     async def ask(self, method: str, path: str, *_: Any, **query: Any) -> Any:
+        if path == "/swarmlet/watch":
+            await trio.sleep_forever()
         return {"/services": [SERVICE], "/services/web": SERVICE, "/tasks": [TASK]}[path]
 
     async def upgrade(self, path: str, **query: Any) -> RawStream:
