@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import json
 import logging
-from collections import deque
 from collections.abc import (
     AsyncGenerator,
     Awaitable,
@@ -37,14 +36,14 @@ from swarmlet.build.buildkit.frontend import (
 )
 from swarmlet.build.buildkit.protocol import control, gateway
 from swarmlet.build.buildkit.sessions import UPLOADS, Client, Jobs, Sessions
+from swarmlet.build.buildkit.status import Backlog, now, warn_of
 from swarmlet.build.buildkit.status import Status as Steps
-from swarmlet.build.buildkit.status import now, warn_of
 from swarmlet.build.errors import BuildError, DockerfileError
 from swarmlet.build.lint import find_hints
 from swarmlet.build.outputs import send_files
 from swarmlet.build.parser import read_dockerfile
 from swarmlet.build.patterns import IGNORE_FILE, dockerfile_names, ignore_files, read_patterns
-from swarmlet.build.progress import Event, Noted, Said
+from swarmlet.build.progress import Event, Noted
 from swarmlet.build.request import CachePlace, read_cache_place
 from swarmlet.build.subrequests import Answered, write_answer
 from swarmlet.build.usage import IDS, Pruning, kinds_of
@@ -116,8 +115,6 @@ CAPABILITIES = (
     *("solve.base", "resolveimage", "return", "returnmap", "proto.refarray"),
     *("reference.output", "frontend.inputs", "gateway.evaluate"),
 )
-#: Messages that wait for a call of Control.Status; of more, output is left out.
-WAITING_MAX = 10_000
 #: Builds that some call was about, but no Control.Solve yet, and those that are over.
 IDLE_MAX = 100
 
@@ -137,7 +134,7 @@ class Solving:
     images: dict[str, Digest] = field(default_factory=dict)
     result: str = ""  # which of them
     failure: Status | None = None
-    steps: deque[Any] = field(default_factory=deque)
+    steps: Backlog = field(default_factory=Backlog)
     bell: Notifier = field(default_factory=Notifier)
     is_over: bool = False
     is_followed: bool = False
@@ -148,7 +145,7 @@ class Solving:
         return any(exporter.kind in TO_STORE for exporter in self.exporters)
 
     def tell(self, message: Any) -> None:
-        self.steps.append(message.SerializeToString())
+        self.steps.add(message)
         self.bell.ring()
 
     def end(self) -> None:
@@ -162,7 +159,7 @@ class Solving:
         while True:
             rung = self.bell.rung
             while self.steps:
-                await send(self.steps.popleft())
+                await send(self.steps.take())
             if self.is_over:
                 return
             await self.bell.wait_beyond(rung)
@@ -447,10 +444,7 @@ class Control:
         steps = Steps(solving.ref)
 
         async def tell(event: Event) -> None:
-            message = steps.take(event)
-            if message is not None and not (
-                isinstance(event, Said) and len(solving.steps) > WAITING_MAX
-            ):
+            if (message := steps.take(event)) is not None:
                 solving.tell(message)
 
         is_named = any(one.names for one in solving.exporters if one.kind in TO_STORE)

@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import hashlib
 import time
+from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
 from swarmlet.build.buildkit.protocol import control
 from swarmlet.build.lint import Hint
 from swarmlet.build.progress import Began, Ended, Event, Noted, Planned, Said, titles
+
+#: Bytes of commands' output that wait for a slow client, and about what each message adds to them.
+WAITING_BYTES_MAX = 4 << 20
+MESSAGE_OVERHEAD = 100
+CLIPPED = b"\n[output clipped: the command writes faster than the client reads]\n"
 
 
 class Status:
@@ -54,6 +60,58 @@ class Status:
     def _vertex(self, number: int, name: str) -> Any:
         digest = hashlib.sha256(f"{self._ref} {number}".encode()).hexdigest()
         return control["Vertex"](digest=f"sha256:{digest}", name=name)
+
+
+class Backlog:
+    """The encoded StatusResponses that a client has not read yet.
+
+    If there is too much output its older half is dropped, since the last lines explain a failure.
+    As with BuildKit, a command never waits for the client.
+    """
+
+    def __init__(self) -> None:
+        #: Each with the vertex whose output it is; "" for any other message.
+        self._messages: deque[tuple[bytes, str]] = deque()
+        self._output_bytes = 0
+
+    def __bool__(self) -> bool:
+        return bool(self._messages)
+
+    def add(self, message: Any) -> None:
+        self._messages.append(self._counted(message))
+        if self._output_bytes > WAITING_BYTES_MAX:
+            self._clip()
+
+    def take(self) -> bytes:
+        data, vertex = self._messages.popleft()
+        if vertex:
+            self._output_bytes -= len(data) + MESSAGE_OVERHEAD
+        return data
+
+    def clear(self) -> None:
+        self._messages.clear()
+        self._output_bytes = 0
+
+    def _counted(self, message: Any) -> tuple[bytes, str]:
+        data, vertex = message.SerializeToString(), message.logs[0].vertex if message.logs else ""
+        if vertex:
+            self._output_bytes += len(data) + MESSAGE_OVERHEAD
+        return data, vertex
+
+    def _clip(self) -> None:
+        kept: list[tuple[bytes, str]] = []
+        clipped: set[str] = set()
+        while self._messages and self._output_bytes > WAITING_BYTES_MAX // 2:
+            _, vertex = self._messages[0]
+            data = self.take()
+            if not vertex:
+                kept.append((data, ""))
+            elif vertex not in clipped:
+                clipped.add(vertex)
+                notice = control["StatusResponse"].FromString(data)
+                notice.logs[0].msg = CLIPPED
+                kept.append(self._counted(notice))
+        self._messages.extendleft(reversed(kept))
 
 
 def now() -> Any:
