@@ -52,6 +52,9 @@ def outside(monkeypatch: pytest.MonkeyPatch) -> Outside:
     async def open_sources(*_: object, **__: object) -> AsyncIterator[list[Outside]]:
         yield [source]
 
+    # These import it lazily, and would keep this test's function for all later tests.
+    for module in ("agent.images", "api.distribution.mirror", "build.bases"):
+        monkeypatch.setattr(f"swarmlet.{module}.open_sources", open_sources)
     monkeypatch.setattr(registry, "open_sources", open_sources)
     return source
 
