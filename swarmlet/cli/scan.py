@@ -16,7 +16,7 @@ lazy from swarmlet.addons.scan import diff as differences
 lazy from swarmlet.addons.scan import osv, osvdatabase
 lazy from swarmlet.addons.scan.ecosystems import ecosystem_of
 lazy from swarmlet.addons.scan.filesystem import read_images
-lazy from swarmlet.addons.scan.packages import is_wanted, read_contents
+lazy from swarmlet.addons.scan.packages import read_contents, size_limit
 lazy from swarmlet.addons.scan.sbom import FORMS, Subject
 lazy from swarmlet.files.textfiles import decode
 lazy from swarmlet.images.errors import ImageError
@@ -59,7 +59,7 @@ def _read(app: App, names: Sequence[str], *, digests: bool = False) -> list[Imag
     size = sum(document["Size"] for document in found)
     try:
         with Meter("reading") as meter:
-            images = read_images(meter.count(pieces, size), is_wanted, digests=digests)
+            images = read_images(meter.count(pieces, size), size_limit, digests=digests)
     except ImageError as exc:
         raise Failure(f"{' and '.join(names)}: {exc}") from None
     by_id = {f"sha256:{image.id}": image for image in images}

@@ -59,7 +59,7 @@ from swarmlet.images.manifest import (
     read_descriptor,
 )
 from swarmlet.images.reference import Digest, Reference, digest_of, is_digest, parse_reference
-from swarmlet.images.tarstream import BLOCK, Blocks, Entry, Kind, TarReader
+from swarmlet.images.tarstream import BLOCK, Blocks, Entry, Kind, TarReader, skip_padding
 from swarmlet.images.unpack import LayerFacts, Readable, check_layer
 from swarmlet.util.records import dataclass
 
@@ -133,8 +133,7 @@ class _Contents:
                     self._links[path] = posixpath.normpath(target)
                 elif entry.kind is Kind.HARDLINK:
                     self._links[path] = posixpath.normpath(_decode(entry.link))
-            for _ in chunks:  # tar's padding, and gzip's checksum
-                self._pulse()
+            skip_padding(chunks)
 
     def _store(self, path: str, entry: Entry, content: Iterator[memoryview]) -> tuple[Digest, int]:
         """Store one file; one that is named by its digest has to have it."""

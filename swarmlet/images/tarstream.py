@@ -12,7 +12,7 @@ on crafted headers (CVE-2024-6232, CVE-2025-8194). (This one takes 17 us an entr
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from enum import Enum
 from typing import TypeAlias
@@ -33,6 +33,8 @@ ID_MAX = 2**32 - 2
 MTIME_MAX = 2**40
 #: Zeros that the sparse members of one archive may stand for, at no cost to its sender.
 HOLE_BYTES_MAX = 64 << 30
+#: What may follow an archive's end. tar pads to a whole record: 10 KiB, or a few MiB for tapes.
+PADDING_BYTES_MAX = 64 << 20
 XATTR_PREFIX = b"SCHILY.xattr."
 
 _HEADER = struct.Struct("100s8s8s8s12s12s8s1s100s8s32s32s8s8s155s12x")
@@ -126,6 +128,19 @@ class Blocks:
         found = self._block[self._at : self._at + most]
         self._at += len(found)
         return found
+
+
+def skip_padding(chunks: Iterable[bytes]) -> None:
+    """Read what follows an archive's end, including gzip's checksum. Raises BadLayer.
+
+    Zeros look like an empty archive, so without a limit /dev/zero would be read for ever.
+    """
+    left = PADDING_BYTES_MAX
+    for chunk in chunks:
+        if (left := left - len(chunk)) < 0:
+            raise BadLayer(
+                f"more than {PADDING_BYTES_MAX >> 20} MiB follow its end, so it is not a tar file"
+            )
 
 
 class TarReader:

@@ -18,7 +18,7 @@ from swarmlet.images.config import WASM_FILE
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.extract import PULSE_ENTRIES, LayerExtractor, Limits
 from swarmlet.images.reference import Digest
-from swarmlet.images.tarstream import UNKNOWN, Blocks, Entry, Kind, TarReader
+from swarmlet.images.tarstream import UNKNOWN, Blocks, Entry, Kind, TarReader, skip_padding
 from swarmlet.util.records import dataclass
 
 #: What a WebAssembly module begins with.
@@ -114,8 +114,7 @@ class _PlainStream:
 
     def drain(self) -> None:
         """Read what follows the archive's end: tar pads to a tape's block, and it is summed too."""
-        while self._refill():
-            pass
+        skip_padding(iter(self._refill, b""))
 
 
 @contextlib.contextmanager

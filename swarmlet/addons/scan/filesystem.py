@@ -7,6 +7,7 @@ content, and of programs what Go's linker has written into them.
 from __future__ import annotations
 
 import hashlib
+import io
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field, replace
 from typing import Any, TypeAlias
@@ -16,16 +17,26 @@ from swarmlet.fields.jsontext import parse_json
 from swarmlet.images.compression import decompress
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, LIST_BYTES_MAX
 from swarmlet.images.errors import BadArchive, BadLayer
-from swarmlet.images.tarstream import Blocks, Entry, Kind, Parts, TarReader, split_path
+from swarmlet.images.tarstream import (
+    Blocks,
+    Entry,
+    Kind,
+    Parts,
+    TarReader,
+    skip_padding,
+    split_path,
+)
 from swarmlet.util.records import dataclass
 
 #: How layers say that something of a lower one is gone.
 WHITEOUT, OPAQUE = b".wh.", b".wh..wh..opq"
-#: Entries of a layer, and bytes of one file that is kept: the daemon would not take more, either.
+#: Entries of a layer: the daemon would not take more, either.
 ENTRIES_MAX = 2_000_000
-CONTENT_BYTES_MAX = 1 << 30
+#: Bytes of the files that are kept of one layer.
+KEPT_BYTES_MAX = 512 << 20
 
-Wanted: TypeAlias = Callable[[Parts], bool]
+#: Gives the most bytes that a file may have whose content is kept; 0 for any other file.
+Wanted: TypeAlias = Callable[[Parts], int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +63,7 @@ class Layer:
     nodes: dict[Parts, Node] = field(default_factory=dict)
     gone: set[Parts] = field(default_factory=set)
     emptied: set[Parts] = field(default_factory=set)
+    kept_bytes: int = 0
 
 
 def read_layer(read: Callable[[int], bytes], wanted: Wanted, *, digests: bool) -> Layer:
@@ -67,8 +79,7 @@ def read_layer(read: Callable[[int], bytes], wanted: Wanted, *, digests: bool) -
             layer.gone.add((*entry.path[:-1], name.removeprefix(WHITEOUT)))
         elif entry.path:
             layer.nodes[entry.path] = _node(entry, reader.content(), layer, wanted, digests)
-    for _ in chunks:  # tar's padding
-        pass
+    skip_padding(chunks)
     return layer
 
 
@@ -80,8 +91,15 @@ def _node(
     node = Node(entry.kind, entry.mode, entry.uid, entry.gid, entry.size, entry.link)
     if entry.kind is not Kind.FILE:
         return node
-    total, is_wanted = hashlib.sha256(), wanted(entry.path)
-    kept, program = bytearray(), None
+    if limit := wanted(entry.path):
+        layer.kept_bytes += entry.size
+        if entry.size > limit:
+            raise BadLayer(
+                f"{entry.name} is too large for a list of packages: over {limit >> 20} MiB"
+            )
+        if layer.kept_bytes > KEPT_BYTES_MAX:
+            raise BadLayer(f"a layer has more than {KEPT_BYTES_MAX >> 20} MiB of lists of packages")
+    total, kept, program = hashlib.sha256(), io.BytesIO(), None
     first = True
     for part in parts:
         if digests:
@@ -91,11 +109,9 @@ def _node(
         first = False
         if program:
             program.feed(bytes(part))
-        if is_wanted:
-            kept += part
-            if len(kept) > CONTENT_BYTES_MAX:
-                raise BadLayer(f"{entry.name} is too large for a database of packages")
-    content = bytes(kept) if is_wanted else program.found if program else None
+        if limit:
+            kept.write(part)
+    content = kept.getvalue() if limit else program.found if program else None
     return replace(node, digest=total.hexdigest() if digests else "", content=content)
 
 

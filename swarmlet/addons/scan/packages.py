@@ -20,6 +20,10 @@ from swarmlet.util.records import dataclass
 
 #: States of dpkg's in which no program of a package is there.
 ABSENT = (["not-installed"], ["config-files"])
+#: Bytes of rpm's database, and of any other file that lists packages. A whole desktop has about
+#: 150 MB and 5 MB.
+RPM_BYTES_MAX = 384 << 20
+TEXT_BYTES_MAX = 32 << 20
 _SOURCE = re.compile(r"(\S+)(?: \((.+)\))?")
 
 
@@ -55,9 +59,11 @@ class Contents:
     packages: tuple[Package, ...]
 
 
-def is_wanted(path: Parts) -> bool:
-    """Whether *path* is one of the files that are read here, but for programs."""
-    return _reader(path) is not None or path in OS_RELEASE
+def size_limit(path: Parts) -> int:
+    """Return how many bytes the file *path* may have if it is read here; 0 if it is not."""
+    if (reader := _reader(path)) is _of_rpm:
+        return RPM_BYTES_MAX
+    return TEXT_BYTES_MAX if reader is not None or path in OS_RELEASE else 0
 
 
 def read_contents(tree: Tree) -> Contents:

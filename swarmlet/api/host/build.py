@@ -21,7 +21,7 @@ from swarmlet.api.host.buildcommon import (
     tell_built,
 )
 from swarmlet.api.host.images import TAR_STREAM, save_built
-from swarmlet.api.host.progress import JSON_STREAM, drain, json_line
+from swarmlet.api.host.progress import JSON_STREAM, drain, json_line, read_rest
 from swarmlet.api.host.prunefilters import parse_until, read_prune_filters, tell_prune
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
@@ -128,7 +128,7 @@ async def build(call: Call) -> Answer:
             built = {"id": image.id, "digest": image.digest, "names": names}
             await say({"built": {**built, "kept": bool(image.kept_at)}})
             if holds:
-                await drain(call)  # only then is the client's end noticed
+                await read_rest(call)  # only then is the client's end noticed
                 await trio.sleep_forever()
 
     return Streamed(200, produce_held if holds else produce, JSON_STREAM, reads_body=True)

@@ -103,7 +103,17 @@ def progress(
 
 
 async def drain(call: Call) -> None:
-    """Read what the client still sends: most read the answer only when all is sent."""
+    """Read what the client still sends: most read the answer only when all is sent.
+
+    Our own reads it as soon as the connection closes, so an endless upload is refused at once.
+    Through TLS that closing could cost it the answer.
+    """
+    request = call.request
+    if not request.is_of_own_cli or request.peer is not None or request.address:
+        await read_rest(call)
+
+
+async def read_rest(call: Call) -> None:
     with trio.move_on_after(DRAIN_SECONDS), contextlib.suppress(ApiError):
         while await call.request.body.receive():
             pass

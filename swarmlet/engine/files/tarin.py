@@ -32,7 +32,16 @@ from swarmlet.files.trees import sorted_names
 from swarmlet.images.compression import decompress
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.extract import WHITEOUT_DEVICE, Extractor, keeps_xattr
-from swarmlet.images.tarstream import DEPTH_MAX, Blocks, Entry, Kind, Parts, TarReader, split_path
+from swarmlet.images.tarstream import (
+    DEPTH_MAX,
+    Blocks,
+    Entry,
+    Kind,
+    Parts,
+    TarReader,
+    skip_padding,
+    split_path,
+)
 
 #: Members of one archive.
 ENTRIES_MAX = 2_000_000
@@ -128,8 +137,7 @@ class _Extractor(Extractor):
         with closing(self):
             self._read(Blocks(lambda: next(chunks, b"")))
             self.finish()
-        for _ in chunks:
-            pass  # padding behind the archive's end
+        skip_padding(chunks)
 
     def _read(self, blocks: Blocks) -> None:
         reader = TarReader(blocks, entries_max=ENTRIES_MAX)

@@ -14,7 +14,7 @@ import pytest
 
 from swarmlet.addons.scan.filesystem import Node, Tree
 from swarmlet.addons.scan.gobuildinfo import BuildInfo
-from swarmlet.addons.scan.packages import Package, is_wanted, read_contents, read_os_release
+from swarmlet.addons.scan.packages import Package, read_contents, read_os_release, size_limit
 from swarmlet.addons.scan.rpm import _of_berkeley, read_database
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.tarstream import Kind, split_path
@@ -35,7 +35,7 @@ def tree(**files: bytes) -> Tree:
 
 def found(path: str, data: bytes) -> list[tuple[str, str, str]]:
     parts = split_path(path.encode())
-    assert is_wanted(parts), path
+    assert size_limit(parts), path
     contents = read_contents({parts: Node(Kind.FILE, 0o644, 0, 0, content=data)})
     return [(one.kind, one.name, one.version) for one in contents.packages]
 
@@ -113,7 +113,7 @@ def test_python_and_npm() -> None:
         ("npm", "@babel/core", "7.22.1")
     ]
     assert found("app/node_modules/x/package.json", b'{"type": "module"}') == []
-    assert not is_wanted(split_path(b"app/node_modules/x/dist/esm/package.json"))
+    assert not size_limit(split_path(b"app/node_modules/x/dist/esm/package.json"))
     with pytest.raises(BadLayer, match=r"/app/node_modules/x/package\.json of the image"):
         found("app/node_modules/x/package.json", b'{"name": ')
     with pytest.raises(BadLayer, match="cannot be read"):

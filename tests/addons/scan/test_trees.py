@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import gzip
 import io
+import tarfile
 
 import pytest
 
 from swarmlet.addons.scan.diff import of_files, of_packages
 from swarmlet.addons.scan.filesystem import Tree, merge, read_images, read_layer
-from swarmlet.addons.scan.packages import Package, is_wanted
+from swarmlet.addons.scan.packages import Package, size_limit
 from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.errors import BadArchive, BadLayer
 from swarmlet.images.tarstream import show
@@ -29,7 +30,7 @@ RELEASE = ("usr/lib/os-release", b"ID=debian\n")
 
 def tree_of(*layers: tuple[Part, ...]) -> Tree:
     read = [io.BytesIO(gzip.compress(tar_of(*parts))).read for parts in layers]
-    return merge([read_layer(one, is_wanted, digests=True) for one in read])
+    return merge([read_layer(one, size_limit, digests=True) for one in read])
 
 
 def test_layers_hide_what_is_below() -> None:
@@ -91,21 +92,30 @@ def test_an_archive_of_docker_save() -> None:
     layer = tar_of(RELEASE)
     made = make_image(layer, compress=False)
     archive = docker_archive(made.config, [layer], "shop:1")
-    [image] = read_images([archive[at : at + 700] for at in range(0, len(archive), 700)], is_wanted)
+    [image] = read_images(
+        [archive[at : at + 700] for at in range(0, len(archive), 700)], size_limit
+    )
     assert (f"sha256:{image.id}", image.names) == (made.id, ("shop:1",))
     assert list(map(show, image.tree)) == ["/usr/lib/os-release"]
     with pytest.raises(BadArchive, match="holds no image"):
-        read_images([tar_of(("a", b"1"))], is_wanted)
+        read_images([tar_of(("a", b"1"))], size_limit)
 
 
 def test_a_document_that_is_nested_without_end_is_named() -> None:
     with pytest.raises(BadLayer, match=r"manifest\.json of the archive cannot be read"):
-        read_images([tar_of(("manifest.json", b"[" * 200_000))], is_wanted)
+        read_images([tar_of(("manifest.json", b"[" * 200_000))], size_limit)
 
 
 def test_only_the_lists_of_an_archive_may_be_longer_than_a_document() -> None:
     long = b"[]".ljust(DOCUMENT_BYTES_MAX + 1)
     with pytest.raises(BadArchive, match="holds no image"):
-        read_images([tar_of(("manifest.json", long), ("index.json", long))], is_wanted)
+        read_images([tar_of(("manifest.json", long), ("index.json", long))], size_limit)
     with pytest.raises(BadArchive, match="too long"):
-        read_images([tar_of(("config.json", long))], is_wanted)
+        read_images([tar_of(("config.json", long))], size_limit)
+
+
+def test_a_huge_package_list_is_refused_before_it_is_read() -> None:
+    entry = tarfile.TarInfo("var/lib/dpkg/status")
+    entry.size = 1 << 30
+    with pytest.raises(BadLayer, match=r"status is too large .* over 32 MiB"):
+        read_layer(io.BytesIO(entry.tobuf()).read, size_limit, digests=False)
