@@ -160,7 +160,8 @@ class Bases:
         place.chmod(0o755)
         if not link.startswith(LOCAL):
             whole = await self._request.with_token(link)
-            if await self._site.hands.call(fileops.fetch_context, whole, str(place)) is not None:
+            fetched = await self._site.hands.call(fileops.fetch_context, whole, str(place))
+            if fetched.dockerfile is not None:
                 raise BuildError(f"--build-context {name}={link}: it is neither a tar nor in Git")
         elif self._request.ask_folder is None:
             await self._site.hands.call(fileops.copy_context, link.removeprefix(LOCAL), str(place))

@@ -194,8 +194,9 @@ class Builder:
             if request.remote:
                 keeps_git = request.arguments.get(KEEP_GIT, "").lower() in ("1", "t", "true")
                 link = await request.with_token(request.remote)
-                text = await hands.call(work.fetch_context, link, place, keeps_git)
-                request = replace(request, text=request.text or text)
+                fetched = await hands.call(work.fetch_context, link, place, keeps_git)
+                text = request.text or fetched.dockerfile
+                request = replace(request, text=text, context_time=fetched.time)
             else:
                 if staged:
                     await trio.to_thread.run_sync(self._take, staged, folder / "context")
@@ -266,6 +267,7 @@ class Builder:
                     host=host,
                     contexts=bases.names,
                     is_classic=request.is_classic,
+                    context_time=request.context_time,
                 )
                 for platform in platforms
             ]

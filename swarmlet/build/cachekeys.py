@@ -3,10 +3,14 @@
 A step's recipe is a key like the one that it is stored by (solver.py), but made of the recipes
 below it and of the stages that it takes files from, and not of what those came to. So it can be had
 with nothing done: an image whose steps are all known needs no stage that it only copies from.
+
+A command may give other files each time it runs. So a step that takes files from a stage also
+records what that stage's commands came to, and does not count once one of them has another result.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterator, Mapping
 from typing import Protocol
 
@@ -17,6 +21,7 @@ from swarmlet.build.plan import Plan, Stage
 from swarmlet.build.snapshot import Snapshot
 from swarmlet.images.builds import Done
 from swarmlet.images.manifest import Descriptor
+from swarmlet.util.numerals import SHORT_ID
 
 
 class Cook(Protocol):
@@ -31,8 +36,11 @@ class Cook(Protocol):
     async def name(self, stage: Stage, place: int, below: str) -> str:
         """Return the recipe of the step at *place* on the one *below* it; "" if it has none."""
 
-    def recall(self, recipe: str, before: Snapshot) -> Done | None:
-        """Return what a step with that recipe did, here or elsewhere."""
+    def recall(self, recipe: str, before: Snapshot, sources: frozenset[str]) -> Done | None:
+        """Return what a step with that recipe did, here or elsewhere, with these *sources*."""
+
+    def peek(self, recipe: str) -> Done | None:
+        """Return what a step with that recipe last did on this node."""
 
     async def bring(self, layer: Descriptor) -> bool:
         """Have the layer here, and hold it; False if it cannot be had."""
@@ -46,6 +54,8 @@ class Recipes:
         #: By stage, and there one for each step.
         self._names: dict[int, tuple[str, ...]] = {}
         self._starts: dict[int, str] = {}
+        #: By stage: the recipes of its last RUN, and of that of each stage that it depends on.
+        self._last_runs: dict[int, set[str]] = {}
         self._snapshots: dict[int, Snapshot] = {}  # of stages that are known to their end
         self._anew: set[int] = set()  # stages that are done again, or need such a one
         #: What the first steps did of those stages that are needed.
@@ -80,6 +90,19 @@ class Recipes:
                     below = await self._cook.name(stage, place, below)
                 names.append(below)
             self._names[stage.number] = tuple(names)
+            runs = [names[at] for at, step in enumerate(steps) if isinstance(step.work, Run)]
+            inputs = sources if stage.base is None else {stage.base, *sources}
+            inherited = (self._last_runs[number] for number in inputs)
+            self._last_runs[stage.number] = set(filter(None, runs[-1:])).union(*inherited)
+
+    def sources_of(self, stage: Stage, step: Step) -> frozenset[str]:
+        """Return short digests of the known results of the stages that *step* depends on."""
+        recipes = {one for number in self.taken(stage, step) for one in self._last_runs[number]}
+        return frozenset(
+            hashlib.sha256(f"{recipe} {done.chain}".encode()).hexdigest()[:SHORT_ID]
+            for recipe in recipes
+            if (done := self.used.get(recipe) or self._cook.peek(recipe))
+        )
 
     async def look(self, stage: Stage) -> None:
         """Find out what is known of *stage*, and of those that its other steps need."""
@@ -128,7 +151,8 @@ class Recipes:
                 if not past and not self._anew.isdisjoint(self.taken(stage, step)):
                     return
                 recipe = self.of(stage, place)
-                done = self._cook.recall(recipe, before) if recipe else None
+                sources = self.sources_of(stage, step)
+                done = self._cook.recall(recipe, before, sources) if recipe else None
                 if done is None:
                     return
             yield done

@@ -11,7 +11,6 @@ import errno
 import hashlib
 import os
 import posixpath
-import re
 import stat
 from collections.abc import Iterator
 from functools import partial
@@ -21,7 +20,7 @@ lazy from concurrent.futures import ThreadPoolExecutor
 
 from swarmlet.build.errors import BuildError
 from swarmlet.build.modes import apply_mode
-from swarmlet.build.patterns import WILD, Excluded, Ignored, translate
+from swarmlet.build.patterns import WILD, Excluded, Ignored, Pattern
 from swarmlet.engine.errors import LocalError
 from swarmlet.engine.files.filecopy import copy_content, copy_xattrs
 from swarmlet.engine.files.rootfs import (
@@ -95,6 +94,11 @@ class Piece:
     def is_folder(self) -> bool:
         return stat.S_ISDIR(self.found.st_mode)
 
+    @property
+    def is_link(self) -> bool:
+        """Whether it is a symbolic link that is not followed."""
+        return stat.S_ISLNK(self.found.st_mode)
+
     def parents(self, root: int) -> Iterator[tuple[str, os.stat_result]]:
         """Yield the folders of *below*, the outermost first, with what they are in *root*."""
         inner = self.path if self.is_folder else posixpath.dirname(self.path)
@@ -119,7 +123,14 @@ def find_pieces(root: int, transfer: Transfer) -> list[Piece]:
             elif source.startswith("../"):
                 where += "; what is above the context cannot be copied: build there, with -f"
             raise BuildError(f"{source}: not found in {where}")
-        pieces += found
+        for piece in found:
+            if transfer.parents or not piece.is_link:
+                pieces.append(piece)
+            elif not _is_excluded(transfer, piece):
+                raise BuildError(
+                    f"{piece.path.lstrip('/')}: not found: it is a symbolic link that leads to no"
+                    " file; copy its directory to keep the link, or leave it out with --exclude"
+                )
     return pieces
 
 
@@ -132,56 +143,62 @@ def _find(root: int, source: str, parents: bool) -> Iterator[Piece]:
     bases = _expand(root, "/", [*above, "."])  # with the dot a last `**` means folders of any depth
     meant = ((base, path) for base in bases for path in _expand(root, base, parts))
     for base, path in meant:
-        try:
-            file = open_in(root, path, os.O_PATH | os.O_CLOEXEC)
-        except OSError as failure:
-            if failure.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
-                raise
+        # As in BuildKit, --parents copies a link as a link.
+        found = None if parents and path != base else _status(root, path)
+        if (found := found or _status(root, path, os.O_NOFOLLOW)) is None:
             continue
-        try:
-            found = os.fstat(file)
-        finally:
-            os.close(file)
         below = posixpath.relpath(path, base) if parents else ""
         if parents and not stat.S_ISDIR(found.st_mode):
             below = posixpath.dirname(below)
         yield Piece(path, "" if below == "." else below, found, named)
 
 
-def _expand(root: int, path: str, parts: list[str]) -> Iterator[str]:
-    """Yield the paths below *path* that *parts*, which may have wildcards, mean."""
-    if not parts:
-        yield path
-        return
-    part, *rest = parts
-    if not set(part) & WILD:
-        yield from _expand(root, posixpath.normpath(f"{path}/{part}"), rest)
-        return
-    matches = re.compile(translate(part.replace("**", "*") if part != "**" else "*"), re.DOTALL)
+def _status(root: int, path: str, flags: int = 0) -> os.stat_result | None:
     try:
-        folder = open_in(root, path, READ_DIRECTORY)
-    except OSError:
-        return
-    try:
-        with os.scandir(folder) as found:
-            entries = {entry.name: entry.is_dir(follow_symlinks=False) for entry in found}
-    finally:
-        os.close(folder)
-    if part == "**":  # also no folder at all
-        yield from _expand(root, path, rest)
-    for name, is_folder in sorted(entries.items()):
-        if part == "**" and rest:
-            if is_folder:  # not a link, which may lead to a folder around it
-                yield from _expand(root, f"{path.rstrip('/')}/{name}", parts)
-        elif matches.fullmatch(name):
-            yield from _expand(root, f"{path.rstrip('/')}/{name}", rest)
+        with opened_in(root, path, os.O_PATH | os.O_CLOEXEC | flags) as file:
+            return os.fstat(file)
+    except OSError as failure:
+        if failure.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+            raise
+        return None
+
+
+def _expand(root: int, start: str, parts: list[str]) -> Iterator[str]:
+    """Yield the paths below *start* that *parts*, which may have wildcards, mean."""
+    patterns = {part: Pattern(part) for part in parts if set(part) & WILD}
+    # Each path is visited once for each part, although several `**` reach it in many ways.
+    waiting, seen = [(start, 0)], set[tuple[str, int]]()
+    while waiting:
+        path, at = state = waiting.pop()
+        if state in seen:
+            continue
+        seen.add(state)
+        if at == len(parts):
+            yield path
+            continue
+        if (part := parts[at]) not in patterns:
+            waiting.append((posixpath.normpath(f"{path}/{part}"), at + 1))
+            continue
+        try:
+            with opened_in(root, path, READ_DIRECTORY) as folder, os.scandir(folder) as found:
+                entries = {entry.name: entry.is_dir(follow_symlinks=False) for entry in found}
+        except OSError:
+            continue
+        for name, is_folder in sorted(entries.items(), reverse=True):
+            if part == "**" and at + 1 < len(parts):
+                if is_folder:  # not a link, which may lead to a folder around it
+                    waiting.append((f"{path.rstrip('/')}/{name}", at))
+            elif patterns[part].matches(name):
+                waiting.append((f"{path.rstrip('/')}/{name}", at + 1))
+        if part == "**":  # also no folder at all
+            waiting.append((path, at + 1))
 
 
 # What they hold.
 
 
 def digest_of(root: int, transfer: Transfer) -> str:
-    """Return a digest of what *transfer* brings: names, kinds, modes, xattrs, bytes; no times."""
+    """Return a digest of what *transfer* brings: names, hard links, modes, xattrs and bytes."""
     total = hashlib.sha256()
 
     def tell(path: str, found: os.stat_result, content: str) -> None:
@@ -200,10 +217,15 @@ def digest_of(root: int, transfer: Transfer) -> str:
             tell(piece.below, piece.found, "")
             ignored = _ignored_in(piece, transfer)
             with opened_in(root, piece.path, READ_DIRECTORY) as folder:
+                first_names: dict[tuple[int, int], str] = {}
                 for path, inner, own, found in _walk(folder, piece.below, ignored):
-                    tell(path, found, _content_of(inner, own, found) + _xattrs_of(inner, own))
+                    content = _content_of(inner, own, found) + _xattrs_of(inner, own)
+                    if found.st_nlink > 1 and not stat.S_ISDIR(found.st_mode):
+                        first = first_names.setdefault((found.st_dev, found.st_ino), path)
+                        content += f"\0hard link to {first}" if first != path else ""
+                    tell(path, found, content)
         else:
-            with parent_of(root, _followed(root, piece.path)) as (inner, own):
+            with parent_of(root, _followed(root, piece)) as (inner, own):
                 content = _content_of(inner, own, piece.found) + _xattrs_of(inner, own)
                 tell(name, piece.found, content)
     return total.hexdigest()
@@ -215,7 +237,7 @@ def check_sums(root: int, transfer: Transfer, checksum: str) -> None:
         shown = piece.path.strip("/") or "."
         if not stat.S_ISREG(piece.found.st_mode):
             raise BuildError(f"{shown}: --checksum is for a file or an address")
-        with parent_of(root, _followed(root, piece.path)) as (folder, own):
+        with parent_of(root, _followed(root, piece)) as (folder, own):
             digest = f"sha256:{_content_of(folder, own, piece.found)}"
         if digest != checksum:
             raise BuildError(f"{shown}: digest mismatch: {checksum} was wanted, it has {digest}")
@@ -299,9 +321,11 @@ def _is_excluded(transfer: Transfer, piece: Piece) -> bool:
     return not is_named and ignored.leaves_out(path) and not ignored.may_spare_below(path)
 
 
-def _followed(root: int, path: str) -> str:
-    """Return where *path*, which may be a link, leads to below *root*."""
-    with opened_in(root, path, os.O_PATH | os.O_CLOEXEC) as file:
+def _followed(root: int, piece: Piece) -> str:
+    """Return where the path of *piece*, which may be a link, leads to below *root*."""
+    if piece.is_link:
+        return piece.path
+    with opened_in(root, piece.path, os.O_PATH | os.O_CLOEXEC) as file:
         top = os.readlink(f"/proc/self/fd/{root}")
         return "/" + posixpath.relpath(os.readlink(f"/proc/self/fd/{file}"), top)
 
@@ -355,7 +379,7 @@ class Copier:
                     self._copy_content(folder, into, piece.below, ignored, place)
                 continue
             name = posixpath.basename(piece.path)
-            path = _followed(self._source, piece.path)
+            path = _followed(self._source, piece)
             with parent_of(self._source, path) as (folder, own):
                 if transfer.unpack and _is_archive(folder, own):
                     self._unpack(folder, own, place)

@@ -94,11 +94,11 @@ def _read_link(link: str) -> _Wanted:
     )
 
 
-def clone(link: str, folder: Path, *, keeps_git: bool = False, checksum: str = "") -> None:
+def clone(link: str, folder: Path, *, keeps_git: bool = False, checksum: str = "") -> int:
     """Make *folder* of what a repository has: `URL`, `URL#REF`, `URL#REF:FOLDER` or `URL?tag=TAG`.
 
     *checksum* is what the hash of the commit begins with, or that of an annotated tag.
-    Raises BuildError.
+    Returns the time of the commit. Raises BuildError.
     """
     wanted = _read_link(link)
     address, environment = _without_login(wanted.address)
@@ -116,6 +116,7 @@ def clone(link: str, folder: Path, *, keeps_git: bool = False, checksum: str = "
         hashes = git(("rev-parse", "HEAD", "FETCH_HEAD")).split()
         if not any(one.startswith(start.lower()) for one in hashes):
             raise BuildError(f"{link}: checksum mismatch: {start} was wanted, {hashes[0]} came")
+    committed = int(git(("log", "-1", "--format=%ct")).strip() or 0)
     if wanted.has_submodules:
         git(("submodule", "--quiet", "update", "--init", "--recursive", ONE_DEEP))
     if keeps_git or wanted.keeps_git:
@@ -130,6 +131,7 @@ def clone(link: str, folder: Path, *, keeps_git: bool = False, checksum: str = "
     source.rename(folder)
     folder.chmod(0o755)  # a step may mount it for any user
     shutil.rmtree(work, ignore_errors=True)
+    return committed
 
 
 def _without_login(address: str) -> tuple[str, dict[str, str]]:

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import posixpath
 from collections import ChainMap
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from swarmlet.build.instructions import Copy, Run, read_copy, read_run
 from swarmlet.build.parser import Instruction, read_instructions
-from swarmlet.build.plan import EPOCH, PROXIES, Plan, Stage, read_arguments
-from swarmlet.images.changes import SHELL, apply_change, said_by, variables_of
+from swarmlet.build.plan import PROXIES, Plan, Stage, read_arguments
+from swarmlet.fields.values import ROOT_LAYERS_MAX
+from swarmlet.images.changes import SHELL, apply_change, said_by, unset_by, variables_of
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import BadChange
 from swarmlet.images.shellwords import Budget, Words
@@ -88,6 +89,7 @@ def evaluate(
     head = stage.source.source
     for trigger in base.on_build:
         for instruction in _read_trigger(trigger, plan.escape, head):
+            plan.check_origins(stage, instruction)
             reader.take(instruction)
     for instruction in stage.instructions:
         reader.take(instruction)
@@ -206,12 +208,15 @@ class _Stage:
         rest = rest or "[]"  # a bare CMD or ENTRYPOINT takes that of the base image away
         before, words = self.config.cmd, self._words()
         try:
+            unset = unset_by(word, rest, words)
             self.config = apply_change(self.config, word, rest, words)
             if words.used:  # the history says what was set, not how it was written
                 rest = " ".join(said_by(word, rest, words))
             if word == "ENV" and self.arguments:  # of ARG and ENV the later one counts
                 bare = replace(self.config, env=())
                 self._hide_arguments(apply_change(bare, word, instruction.rest, words))
+                for name in unset:
+                    self.arguments.pop(name, None)
         except BadChange as error:
             raise instruction.fail(f"{word}: {error}") from None
         if word == "CMD":
@@ -230,6 +235,21 @@ class _Stage:
             escape, line, file = self._plan.escape, instruction.line, instruction.file
             for inner in read_instructions(lines, escape, line, file=file):
                 assert inner.word == word
+
+
+def count_layers(steps: Iterable[Step], below: int) -> int:
+    """Return how many layers *steps* may come to on *below* others.
+
+    Every RUN, COPY and ADD counts, since it is not known yet which of them change nothing. Raises
+    DockerfileError at the first one that is too many.
+    """
+    for step in steps:
+        if isinstance(step.work, Run | Copy) and (below := below + 1) > ROOT_LAYERS_MAX:
+            raise step.source.fail(
+                f"the image would have more than {ROOT_LAYERS_MAX} layers, counting those of its"
+                " base; combine RUN commands with && or a heredoc"
+            )
+    return below
 
 
 def _copy_text(copy: Copy) -> str:
@@ -256,9 +276,3 @@ def environment(step: Step, given: Mapping[str, str]) -> tuple[str, ...]:
     proxies = {name.swapcase(): value for name, value in proxies.items()} | proxies
     found = proxies | variables_of(step.config) | dict(step.arguments)
     return tuple(f"{name}={value}" for name, value in found.items())
-
-
-def epoch_of(plan: Plan) -> int | None:
-    """Return SOURCE_DATE_EPOCH, in seconds, if the user gave one. Raises ValueError."""
-    text = plan.arguments.get(EPOCH, "")
-    return int(text) if text else None

@@ -31,8 +31,8 @@ from swarmlet.build.copying import (
 )
 from swarmlet.build.downloads import clone, download, is_repository
 from swarmlet.build.errors import BuildError
-from swarmlet.build.parser import DOCKERFILE_BYTES_MAX
 from swarmlet.build.patterns import (
+    DOCKERFILE_BYTES_MAX,
     IGNORE_FILE,
     BadPattern,
     Ignored,
@@ -205,22 +205,35 @@ def make_folder(disk: Stored, path: str, user: str, file: str, latest: int | Non
     return pack(disk, file, latest) if look(disk, make, writes=True) else None
 
 
-def fetch_context(link: str, folder: str, keeps_git: bool = False) -> bytes | None:
-    """Bring the context from where *link* leads to; return the Dockerfile if that is all of it."""
+@dataclass(frozen=True, slots=True)
+class Fetched:
+    """A remote context: when it was last changed, and the Dockerfile if that is all of it."""
+
+    time: int | None
+    dockerfile: bytes | None = None
+
+
+def fetch_context(link: str, folder: str, keeps_git: bool = False) -> Fetched:
+    """Bring the context from where *link* leads to."""
     if is_repository(link):
-        clone(link, Path(folder), keeps_git=keeps_git)
-        return None
+        return Fetched(clone(link, Path(folder), keeps_git=keeps_git))
     away = Path(f"{folder}.remote")
     away.mkdir()
     path = away / download(link, away, "", "context")
+    modified = int(path.stat().st_mtime) or None  # the server's Last-Modified
     with path.open("rb") as file:
         first = file.read(USTAR.stop)
         if sniff(first) or first[USTAR] == b"ustar":
             receive_context(os.open(path, os.O_RDONLY | os.O_CLOEXEC), folder)
-            return None
+            return Fetched(modified or _time_of_newest_file(folder))
     if path.stat().st_size > DOCKERFILE_BYTES_MAX:
         raise BuildError(f"{link} is neither a tar nor a Dockerfile")
-    return path.read_bytes()
+    return Fetched(modified, path.read_bytes())
+
+
+def _time_of_newest_file(folder: str) -> int | None:
+    files = (os.lstat(f"{top}/{name}") for top, _, names in os.walk(folder) for name in names)
+    return max((int(one.st_mtime) for one in files if stat.S_ISREG(one.st_mode)), default=None)
 
 
 def open_archive(path: str, folder: str) -> None:

@@ -297,7 +297,7 @@ def read_copy(instruction: Instruction, words: Words) -> Copy:
         heredocs=heredocs,
         is_add=is_add,
         origin=flags.get("from", ""),
-        owner=given.get("chown", ""),
+        owner=given.get("chown", "").removesuffix(":"),  # `3000:` is `3000`
         mode=mode,
         link=may_link and _is_on(given, "link"),
         parents=_is_on(given, "parents"),

@@ -8,17 +8,20 @@ instructions.py.
 from __future__ import annotations
 
 import re
+from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import field, replace
 lazy import difflib
 
 from swarmlet.build.errors import DOCKERFILE, DockerfileError
+from swarmlet.build.patterns import DOCKERFILE_BYTES_MAX
 from swarmlet.files.textfiles import NotText, decode
 from swarmlet.util.records import dataclass
 
-#: Bytes of a Dockerfile, and instructions in it: far above use.
-DOCKERFILE_BYTES_MAX = 4 << 20
+#: Instructions in a Dockerfile: far above use.
 INSTRUCTIONS_MAX = 10_000
+#: Flags of one instruction.
+FLAGS_MAX = 1000
 
 INSTRUCTIONS = (
     "ADD", "ARG", "CMD", "COPY", "ENTRYPOINT", "ENV", "EXPOSE", "FROM", "HEALTHCHECK", "LABEL",
@@ -30,7 +33,7 @@ WITH_HEREDOCS = ("ADD", "COPY", "RUN")
 #: The newest version of `docker/dockerfile` whose reference is read here.
 SYNTAX = (1, 20)
 
-_DIRECTIVE = re.compile(r"#\s*([A-Za-z][A-Za-z0-9]*)\s*=\s*(.+?)\s*")
+_DIRECTIVE = re.compile(r"#\s*([A-Za-z][A-Za-z0-9]*)\s*=\s*+(.+)")
 _HEREDOC = re.compile(r"[0-9]*<<(-?)([^<]+)")
 _RAW_WORD = re.compile(r"""(?:[^\s"']|"[^"]*"|'[^']*'|["'])+""")
 #: `<< NAME`, or else a whole word, so that none is found between quotes.
@@ -76,9 +79,8 @@ class Instruction:
 
     def place(self, offset: int) -> tuple[int, int]:
         """Return line and column of what stands at *offset* of the text."""
-        start, line, column = max(
-            (place for place in self.places if place[0] <= offset), default=(0, self.line, 1)
-        )
+        at = bisect_right(self.places, offset, key=lambda place: place[0])
+        start, line, column = self.places[at - 1] if at else (0, self.line, 1)
         return line, column + offset - start
 
     def place_of(self, word: str) -> tuple[int, int]:
@@ -201,16 +203,22 @@ def read_instructions(
 class _Parts:
     """The pieces of an instruction that goes over several lines."""
 
-    text: str = ""
+    pieces: list[str] = field(default_factory=list)
+    length: int = 0
     places: list[tuple[int, int, int]] = field(default_factory=list)
+
+    @property
+    def text(self) -> str:
+        return "".join(self.pieces)
 
     def add(self, piece: str, line: int, *, is_first: bool) -> None:
         column = 1
         if is_first:
             column += len(piece) - len(piece.lstrip())
             piece = piece.lstrip()
-        self.places.append((len(self.text), line, column))
-        self.text += piece
+        self.places.append((self.length, line, column))
+        self.pieces.append(piece)
+        self.length += len(piece)
 
 
 def _is_idle(line: str) -> bool:
@@ -254,6 +262,8 @@ def _read_flags(instruction: Instruction, escape: str) -> tuple[tuple[Flag, ...]
             break
         name, _, value = raw.removeprefix("--").partition("=")
         flags.append(Flag(name, value, place))
+        if len(flags) > FLAGS_MAX:
+            raise instruction.fail(f"{instruction.word} has more than {FLAGS_MAX} flags")
     return tuple(flags), rest
 
 

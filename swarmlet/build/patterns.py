@@ -15,40 +15,101 @@ from swarmlet.files.textfiles import NotText, decode
 
 WILD = frozenset("*?[")
 IGNORE_FILE = ".dockerignore"
+DOCKERFILE_BYTES_MAX = 4 << 20
+#: Characters of one pattern, and bytes and patterns of an ignore file.
+PATTERN_LENGTH_MAX = 4096
+IGNORE_BYTES_MAX = DOCKERFILE_BYTES_MAX
+PATTERNS_MAX = 50_000
+
+#: Tokens for `*`, for `**`, and for the choice to skip the next two.
+_STAR, _ANY, _FORK = "star", "any", "fork"
+#: `**/`: nothing, or anything that ends with a slash.
+_DIRECTORIES = [_FORK, _ANY, "/"]
 
 
 class BadPattern(BuildError, ValueError):
     """What is wrong with the pattern."""
 
 
-def translate(pattern: str) -> str:
-    """Return the regular expression of *pattern*. Raises BadPattern."""
-    out, at = [], 0
+class Pattern:
+    """Matches a path, or a directory above it, in time that is linear in the path's length.
+
+    A regular expression would backtrack for hours on `*a*a*a…b`. Here all ways through the pattern
+    are followed at once: bit N of an integer says that the first N tokens can have matched.
+    """
+
+    __slots__ = ("_any", "_end", "_forks", "_literal", "_sets", "_stars", "_takes", "_texts")
+
+    def __init__(self, pattern: str) -> None:
+        """Raises BadPattern."""
+        if len(pattern) > PATTERN_LENGTH_MAX:
+            raise BadPattern(f"{pattern[:40]!r}… is longer than {PATTERN_LENGTH_MAX} characters")
+        tokens = _read_tokens(pattern)
+        bits: dict[str, int] = {}
+        for at, token in enumerate(tokens):
+            bits[token] = bits.get(token, 0) | 1 << at
+        self._end = 1 << len(tokens)
+        self._any, self._forks = bits.pop(_ANY, 0), bits.pop(_FORK, 0)
+        self._stars = bits.pop(_STAR, 0) | self._any
+        self._texts = {token: mask for token, mask in bits.items() if len(token) == 1}
+        self._sets = [(re.compile(token), mask) for token, mask in bits.items() if len(token) > 1]
+        self._takes: dict[str, int] = {}  # the tokens that match a character, once it was seen
+        # Most paths are ruled out at once, because they lack the pattern's longest plain text.
+        plain = "".join(token if len(token) == 1 else "/" for token in tokens)
+        self._literal = max(plain.split("/"), key=len)
+
+    def matches(self, path: str) -> bool:
+        if self._literal not in path:
+            return False
+        stars, forks, takes = self._stars, self._forks, self._takes
+        states = 1
+        for char in f"{path}/":
+            if taken := states & forks:
+                states |= taken << 1 | taken << 3
+            states |= (states & stars) << 1
+            if char == "/" and states & self._end:
+                return True
+            if char not in takes:
+                in_sets = sum(mask for members, mask in self._sets if members.match(char))
+                takes[char] = self._texts.get(char, 0) | in_sets
+            states = (states & takes[char]) << 1 | states & (self._any if char == "/" else stars)
+            if not states:
+                break
+        return False
+
+
+def _read_tokens(pattern: str) -> list[str]:
+    """Return plain characters, regular expressions for one character, _STAR, _ANY and _FORK.
+
+    Stars that add nothing to those before them are dropped, so at most one follows a `**/`.
+    """
+    tokens: list[str] = []
+    at = 0
     while at < len(pattern):
         char = pattern[at]
         at += 1
-        if char == "*" and pattern.startswith("*", at):
-            at += 1
-            if pattern.startswith("/", at):
-                at += 1
-                out.append("(?:.*/)?")
-            else:
-                out.append(".*")
-        elif char == "*":
-            out.append("[^/]*")
+        if char == "*":
+            stars = [_STAR]
+            if pattern.startswith("*", at):
+                stars = _DIRECTORIES if pattern.startswith("*/", at) else [_ANY]
+                at += 2 if stars == _DIRECTORIES else 1
+            if stars != [_STAR] and tokens[-3:] == _DIRECTORIES:
+                del tokens[-3:]
+            if tokens[-1:] != [_ANY]:
+                tokens += stars
         elif char == "?":
-            out.append("[^/]")
+            tokens.append("[^/]")
         elif char == "[":
-            piece, at = _translate_set(pattern, at)
-            out.append(piece)
+            members, at = _translate_set(pattern, at)
+            tokens.append(members)
         elif char == "\\":
             if at >= len(pattern):
                 raise BadPattern(f"{pattern!r} ends with a backslash")
-            out.append(re.escape(pattern[at]))
+            tokens.append(pattern[at])
             at += 1
         else:
-            out.append(re.escape(char))
-    return "".join(out)
+            tokens.append(char)
+    return tokens
 
 
 def _translate_set(pattern: str, at: int) -> tuple[str, int]:
@@ -79,10 +140,10 @@ class Rule:
 
     __slots__ = ("is_exception", "matches", "text")
 
-    def __init__(self, text: str, matches: re.Pattern[str], is_exception: bool) -> None:
-        self.text = text
-        self.matches = matches
-        self.is_exception = is_exception
+    def __init__(self, pattern: str) -> None:
+        self.text = _plain(pattern).removeprefix("!")
+        self.matches = Pattern(self.text).matches
+        self.is_exception = pattern.startswith("!")
 
 
 class Ignored:
@@ -91,7 +152,7 @@ class Ignored:
 
     def __init__(self, patterns: Iterable[str]) -> None:
         """Raises BadPattern."""
-        self.rules = [_rule(pattern) for pattern in patterns]
+        self.rules = [Rule(pattern) for pattern in patterns]
         self._exceptions = [rule.text for rule in self.rules if rule.is_exception]
 
     def __bool__(self) -> bool:
@@ -101,7 +162,7 @@ class Ignored:
         """Whether *path*, relative to the context, is left out."""
         left_out = False
         for rule in self.rules:
-            if rule.is_exception is left_out and rule.matches.fullmatch(path):
+            if rule.is_exception is left_out and rule.matches(path):
                 left_out = not left_out
         return left_out
 
@@ -124,28 +185,22 @@ class Excluded(Ignored):
         self._from_root = [
             rule
             for rule in self.rules
-            if rule.is_exception or (rule.text.strip("*/") and not rule.matches.fullmatch(named))
+            if rule.is_exception or (rule.text.strip("*/") and not rule.matches(named))
         ]
 
     def leaves_out(self, path: str) -> bool:
         if super().leaves_out(path):
             return True
         for rule in reversed(self._from_root):
-            if rule.is_exception and rule.matches.fullmatch(path):
+            if rule.is_exception and rule.matches(path):
                 return False
-            if rule.matches.fullmatch(posixpath.join(self._start, path)):
+            if rule.matches(posixpath.join(self._start, path)):
                 return not rule.is_exception
         return False
 
     def may_spare_below(self, folder: str) -> bool:
         whole = posixpath.join(self._start, folder)
         return super().may_spare_below(folder) or super().may_spare_below(whole)
-
-
-def _rule(pattern: str) -> Rule:
-    is_exception = pattern.startswith("!")
-    text = _plain(pattern).removeprefix("!")
-    return Rule(text, re.compile(f"{translate(text)}(?:/.*)?", re.DOTALL), is_exception)
 
 
 def read_ignore_file(data: bytes) -> Ignored:
@@ -155,12 +210,17 @@ def read_ignore_file(data: bytes) -> Ignored:
 
 def read_patterns(data: bytes) -> list[str]:
     """Return the patterns as BuildKit's clients take them, relative to the context."""
+    if len(data) > IGNORE_BYTES_MAX:
+        raise BadPattern(f"the ignore file is larger than {IGNORE_BYTES_MAX >> 20} MiB")
     try:
         lines = decode(data, "surrogateescape").splitlines()
     except NotText as error:
         raise BadPattern(f"the ignore file cannot be read: {error}") from None
     found = (_plain(line.strip()) for line in lines if not line.startswith("#"))
-    return [pattern for pattern in found if pattern not in ("", "!", ".", "!.")]
+    patterns = [pattern for pattern in found if pattern not in ("", "!", ".", "!.")]
+    if len(patterns) > PATTERNS_MAX:
+        raise BadPattern(f"the ignore file has more than {PATTERNS_MAX} patterns")
+    return patterns
 
 
 def _plain(pattern: str) -> str:

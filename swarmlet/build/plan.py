@@ -11,6 +11,7 @@ from dataclasses import replace
 from swarmlet.build.errors import BuildError, DockerfileError
 from swarmlet.build.instructions import From, origins_of, read_from
 from swarmlet.build.parser import Dockerfile, Instruction
+from swarmlet.images.changes import take_flags
 from swarmlet.images.errors import BadChange
 from swarmlet.images.manifest import Platform, plain_platform, read_platform
 from swarmlet.images.shellwords import Words
@@ -27,6 +28,8 @@ PROXIES = frozenset(
     for name in (upper, upper.lower())
 )
 EPOCH = "SOURCE_DATE_EPOCH"
+#: The last second of the year 9999: an image cannot state a later time.
+EPOCH_MAX = 253_402_300_799
 #: Leaves the folder .git in a context that is a repository.
 KEEP_GIT = "BUILDKIT_CONTEXT_KEEP_GIT_DIR"
 HOSTNAME = "BUILDKIT_SANDBOX_HOSTNAME"
@@ -61,10 +64,25 @@ class Plan:
     escape: str
     warnings: tuple[str, ...] = ()
     is_classic: bool = False  # an ARG does not hide an ENV before it
+    epoch: int | None = None  # SOURCE_DATE_EPOCH, in seconds
 
     def find(self, name: str, before: int) -> Stage | None:
         """Return the stage that *name* means in the stage *before*; None if it is an image."""
         return _find(self.stages[:before], name)
+
+    def check_origins(self, stage: Stage, instruction: Instruction) -> None:
+        """Raise DockerfileError if *instruction* takes files from a stage that follows *stage*."""
+        for origin in origins_of(instruction):
+            found = self.find(origin, stage.number) or _find(self.stages, origin)
+            if found is None or found.number < stage.number:
+                continue
+            # A stage that --build-context replaces is just the image of its name.
+            if found.image != found.name or found.instructions:
+                raise instruction.fail(
+                    f"cannot copy from stage {origin!r}, it needs to be defined before current"
+                    f" stage {stage.title!r}",
+                    instruction.place_of("from="),
+                )
 
     def needing(self, stage: Stage) -> Plan:
         """Return the plan in which *stage* is needed as well."""
@@ -95,11 +113,12 @@ def make_plan(
     host: Platform | None = None,
     contexts: Collection[str] = (),
     is_classic: bool = False,
+    context_time: int | None = None,
 ) -> Plan:
     """Return the plan of an image for *platform*, built on *host*, which is the same if not given.
 
-    A stage whose name is among *contexts* is what the user has given for it. Raises
-    DockerfileError, BuildError.
+    A stage whose name is among *contexts* is what the user has given for it. *context_time* is
+    when a remote context was last changed. Raises DockerfileError, BuildError.
     """
     host, file = host or platform, dockerfile.file
     heads = [one for one in dockerfile.instructions if one.word == "FROM"]
@@ -127,7 +146,15 @@ def make_plan(
     warnings = list(dockerfile.warnings)
     if unused:
         warnings.append(f"[Warning] One or more build-args [{unused}] were not consumed")
-    return Plan(
+    text = arguments.get(EPOCH, outer.get(EPOCH, ""))
+    epoch = context_time if text == "context" else _read_epoch(text)
+    if text == "context":
+        # Commands that declare the argument expect a number.
+        seconds = {EPOCH: "" if epoch is None else str(epoch)}
+        arguments, outer = {**arguments, **seconds}, outer | seconds
+        if epoch is None:
+            warnings.append(f"[Warning] {EPOCH}=context has no effect with a local context")
+    plan = Plan(
         stages=tuple(stages),
         target=found,
         needed=tuple(stages[number] for number in sorted(_needed(stages, found))),
@@ -137,7 +164,20 @@ def make_plan(
         escape=dockerfile.escape,
         warnings=tuple(warnings),
         is_classic=is_classic,
+        epoch=epoch,
     )
+    for stage in plan.needed:
+        for instruction in stage.instructions:
+            plan.check_origins(stage, instruction)
+    return plan
+
+
+def _read_epoch(text: str) -> int | None:
+    if not (text := text.strip()):
+        return None
+    if not is_number(text) or int(text) > EPOCH_MAX:
+        raise BuildError(f"invalid {EPOCH}: {text[:40]!r}; give seconds since 1970, or `context`")
+    return int(text)
 
 
 def _stages(
@@ -245,7 +285,8 @@ def read_arguments(
 ) -> Iterator[tuple[str, str | None]]:
     """Yield what ARG declares, each with its default. Raises DockerfileError."""
     try:
-        for word in words.split(instruction.rest, given):
+        _, rest = take_flags("ARG", instruction.rest)
+        for word in words.split(rest, given):
             name, equals, default = word.partition("=")
             if not name:
                 raise instruction.fail("ARG names can not be blank")

@@ -18,6 +18,7 @@ from typing import IO, Any
 from swarmlet import VERSION
 from swarmlet.build import fileops
 from swarmlet.build.errors import BuildError
+from swarmlet.engine.errors import LocalError
 from swarmlet.files.durable import is_disk_full
 from swarmlet.images.errors import ImageError, NoSpace
 
@@ -51,6 +52,8 @@ def _answer(target: IO[bytes], writing: threading.Lock, serial: int, data: bytes
         result = getattr(fileops, name)(*arguments)
     except (BuildError, ImageError) as error:
         failure = error
+    except LocalError as error:  # such as files that a layer cannot hold
+        failure = BuildError(str(error))
     except OSError as error:
         where = f"{error.filename}: " if isinstance(error.filename, str) else ""
         failure = BuildError(f"{where}{error.strerror or error}")

@@ -118,6 +118,7 @@ class BuildRequest:
         ask_staged: Gives that token when it is the build's turn: files may be edited until then.
         remote: Where the context is that the client does not send: a Git repository, a tar, or a
             Dockerfile alone.
+        context_time: When that was last changed, once it has been fetched.
         platforms: For which the image is; without one for this host's.
         contexts: By the names that a Dockerfile has for them, see bases.py.
         annotations, index_annotations: Of each manifest, and of the index for several platforms.
@@ -143,6 +144,7 @@ class BuildRequest:
     staged: str = ""
     ask_staged: Callable[[], Awaitable[str]] | None = None
     remote: str = ""
+    context_time: int | None = None
     question: str = ""
     target: str = ""
     arguments: Mapping[str, str] = frozendict()

@@ -28,7 +28,7 @@ from swarmlet.build.copying import Transfer
 from swarmlet.build.downloads import is_link
 from swarmlet.build.environment import BuildEnvironment
 from swarmlet.build.errors import BuildError
-from swarmlet.build.evaluation import Evaluated, Folder, Step, epoch_of, evaluate
+from swarmlet.build.evaluation import Evaluated, Folder, Step, count_layers, evaluate
 from swarmlet.build.instructions import Copy, Run
 from swarmlet.build.mounts import Caches, Mounter
 from swarmlet.build.plan import SCRATCH, Plan, Stage
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from swarmlet.build.remotecache import Offers
 
 #: Part of every key: raise it when steps come to mean something else.
-VERSION = 5
+VERSION = 6
 #: Stages of one build that work at a time: a generated Dockerfile may have hundreds.
 STAGES_AT_ONCE = 16
 
@@ -87,12 +87,13 @@ class Solver:
         self._bases = bases
         self._first = first
         self._evaluated: dict[int, Evaluated] = {}
+        self._layer_counts: dict[int, int] = {}
         self._budget = Budget()
         self._built: dict[int, Snapshot] = {}
         self._ended = {stage.number: trio.Event() for stage in plan.stages}
         self._working = trio.CapacityLimiter(STAGES_AT_ONCE)
         self._vertices: dict[tuple[int, int], Vertex] = {}
-        self._latest = epoch_of(plan)
+        self._latest = plan.epoch
         self._turns = turns
         self._caches = caches
         self._mounter = Mounter(self, caches)
@@ -191,6 +192,8 @@ class Solver:
         # Each instruction reads all variables so far: thousands of them take seconds.
         given = (self._plan, stage, base, arguments, self._budget)
         evaluated = await trio.to_thread.run_sync(evaluate, *given)
+        below = len(base.diff_ids) if stage.base is None else self._layer_counts[stage.base]
+        self._layer_counts[stage.number] = count_layers(evaluated.steps, below)
         evaluated = await with_devices(evaluated, self._request.allowed, self._site.note)
         allows_host = HOST_NETWORK in self._request.allowed or self._request.network == "host"
         for step in evaluated.steps:
@@ -288,12 +291,15 @@ class Solver:
             return await self.digest((whole,))
         return str(snapshot_of(self._bases.image(name, self._plan.platform)).chain)
 
-    def recall(self, recipe: str, before: Snapshot) -> Done | None:
+    def recall(self, recipe: str, before: Snapshot, sources: frozenset[str]) -> Done | None:
         done = self.recipes.used.get(recipe) or self._images.builds.find(recipe)
         if done is not None and before.fits(done):
-            return done
+            return done if sources <= done.sources or recipe in self.recipes.used else None
         done = self._offers.find(recipe, before) if self._offers is not None else None
-        return done if done is not None and before.fits(done) else None
+        return replace(done, sources=sources) if done is not None and before.fits(done) else None
+
+    def peek(self, recipe: str) -> Done | None:
+        return self._images.builds.peek(recipe)
 
     async def bring(self, layer: Descriptor) -> bool:
         if self._hold(layer.digest):
@@ -331,6 +337,7 @@ class Solver:
                     done, was_cached = known[place - 1], step.work is not None
                 else:
                     done, was_cached = await self._do(stage, step, snapshot, number)
+                    done = done and replace(done, sources=self.recipes.sources_of(stage, step))
             except (BuildError, ImageError) as error:
                 await self._tell(Ended(number, error=str(error)))
                 raise placed(error, step) from error

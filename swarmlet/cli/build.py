@@ -16,7 +16,7 @@ lazy from rich.console import Console
 lazy from rich.live import Live
 lazy from rich.text import Text
 
-from swarmlet.build.patterns import Ignored, dockerfile_names, ignore_files
+from swarmlet.build.patterns import DOCKERFILE_BYTES_MAX, Ignored, dockerfile_names, ignore_files
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.build_context import (
     describe_files,
@@ -42,6 +42,7 @@ from swarmlet.cli.declare import (
 from swarmlet.cli.terminal import can_redraw
 from swarmlet.docker.parsing import parse_extra_host, parse_pairs, parse_ulimit
 from swarmlet.docker.units import NO, parse_size
+from swarmlet.files.bounded import read_file, read_stream
 from swarmlet.util.numerals import SHORT_ID
 lazy from swarmlet.cli.pull import push
 lazy from swarmlet.docker.logins import LoginError, Logins
@@ -51,6 +52,7 @@ DOCKERFILE = "Dockerfile"
 QUESTIONS = {"": "", "build": "", "check": "lint", "outline": "outline", "targets": "targets"}
 #: How --help groups the options.
 STEPS, CACHE, RESULT = "Options of RUN steps", "Cache options", "Output options"
+SECRET_BYTES_MAX = 4 << 20
 REMOTE = ("http://", "https://", "git://", "ssh://", "git@", "github.com/")
 REDRAWS_PER_SECOND = 5
 #: Two empty ones are a tar without files.
@@ -346,7 +348,7 @@ def _read_secret(text: str) -> tuple[str, str]:
         content = os.environ[variable].encode(errors="surrogateescape")
     else:
         try:
-            content = Path(path or id_).read_bytes()
+            content = read_file(path or id_, SECRET_BYTES_MAX)
         except OSError as exc:
             raise Failure(f"--secret {text}: {path or id_}: {exc.strerror}") from None
     return id_, base64.b64encode(content).decode()
@@ -415,9 +417,9 @@ def _find_context(
             document |= {"Text": _given_dockerfile(), "Dockerfile": ""}
         return ()
     if context == "-":
-        text, body = send_file(_standard_input())
-        if text is not None:
-            document["Text"] = base64.b64encode(text).decode()
+        given, body = send_file(_standard_input())
+        if given is not None:
+            document["Text"] = base64.b64encode(given).decode()
         document["Dockerfile"] = dockerfile
         return body
     root = Path(context)
@@ -434,13 +436,11 @@ def _find_context(
         name = path.resolve().relative_to(root.resolve()).as_posix()
         document["Dockerfile"] = name
         always = [name, *ignore_files(name)]
+        text = _read_dockerfile(path)  # a wrong file is refused before the context is sent
+        if document["Question"]:
+            document["Text"] = text
     else:
-        try:
-            document["Text"] = base64.b64encode(path.read_bytes()).decode()
-        except OSError as exc:
-            raise Failure(f"{path}: {exc.strerror}; name the Dockerfile with --file") from None
-    if document["Question"] and "Text" not in document:
-        document["Text"] = base64.b64encode(path.read_bytes()).decode()
+        document["Text"] = _read_dockerfile(path)
     if document["Question"]:
         return (bytes(2 * BLOCK_BYTES),)
     return _send_changed(app, root, read_ignored(root, path), always, document)
@@ -469,7 +469,17 @@ def _standard_input() -> IO[bytes]:
 
 
 def _given_dockerfile() -> str:
-    return base64.b64encode(_standard_input().read()).decode()
+    try:
+        return base64.b64encode(read_stream(_standard_input(), DOCKERFILE_BYTES_MAX)).decode()
+    except OSError as exc:
+        raise Failure(f"the Dockerfile on standard input: {exc.strerror}") from None
+
+
+def _read_dockerfile(path: Path) -> str:
+    try:
+        return base64.b64encode(read_file(str(path), DOCKERFILE_BYTES_MAX)).decode()
+    except OSError as exc:
+        raise Failure(f"{path}: {exc.strerror}; name the Dockerfile with --file") from None
 
 
 def _body(line: bytes, context: Iterable[bytes]) -> Iterator[bytes]:

@@ -14,8 +14,16 @@ from collections.abc import Collection, Container, Iterable, Iterator
 from pathlib import Path
 from typing import IO
 
-from swarmlet.build.patterns import BadPattern, Ignored, ignore_files, read_ignore_file
+from swarmlet.build.patterns import (
+    DOCKERFILE_BYTES_MAX,
+    IGNORE_BYTES_MAX,
+    BadPattern,
+    Ignored,
+    ignore_files,
+    read_ignore_file,
+)
 from swarmlet.cli.app import Failure
+from swarmlet.files.bounded import read_file
 from swarmlet.files.tarheaders import encode_head
 lazy from swarmlet.images.compression import sniff
 
@@ -32,7 +40,7 @@ def read_ignored(root: Path, dockerfile: Path) -> Ignored:
     beside, usual = ignore_files(str(dockerfile))
     for path in (Path(beside), root / usual):
         try:
-            return read_ignore_file(path.read_bytes())
+            return read_ignore_file(read_file(str(path), IGNORE_BYTES_MAX))
         except FileNotFoundError:
             continue
         except OSError as exc:
@@ -149,11 +157,15 @@ def _content(file: IO[bytes], size: int) -> Iterator[bytes]:
 
 
 def send_file(file: IO[bytes]) -> tuple[bytes | None, Iterator[bytes]]:
-    """Return the Dockerfile if *file* is one, and else none and the tar that it is."""
+    """Return the Dockerfile if *file* is one, or else the tar that it is. Raises Failure."""
     first = file.read(PIECE_BYTES)
     if sniff(first) or first[USTAR] == b"ustar":
         return None, _chain(first, file)
-    return first + file.read(), iter((bytes(2 * tarfile.BLOCKSIZE),))
+    text = first + file.read(DOCKERFILE_BYTES_MAX + 1 - len(first))
+    if len(text) > DOCKERFILE_BYTES_MAX:
+        limit = f"{DOCKERFILE_BYTES_MAX >> 20} MiB"
+        raise Failure(f"standard input is neither a tar file nor a Dockerfile of up to {limit}")
+    return text, iter((bytes(2 * tarfile.BLOCKSIZE),))
 
 
 def _chain(first: bytes, file: IO[bytes]) -> Iterator[bytes]:

@@ -60,6 +60,7 @@ class Done:
     """A step that was done: its *layer*, None if it changed nothing, and the *chain* up to it.
 
     *created* says when: an image of known steps alone is the very image that they made before.
+    *sources* identify the results of the stages that it took files from (build/cachekeys.py).
     """
 
     layer: Descriptor | None
@@ -67,12 +68,15 @@ class Done:
     chain: Digest | None
     created: str
     used_at: float = 0.0
+    sources: frozenset[str] = frozenset()
 
     @cached_property
     def members(self) -> bytes:
         """What follows its key in the file, all of which is written after each build."""
         row: dict[str, Any] = {"used_at": int(self.used_at), "chain": self.chain}
         row["created"] = self.created
+        if self.sources:
+            row["sources"] = sorted(self.sources)
         if self.layer:
             row |= {"layer": describe(self.layer), "diff_id": self.diff_id}
         return write_document(row)[1:-1]
@@ -139,6 +143,10 @@ class Builds:
             return None
         self._steps[key] = done = replace(done, used_at=time.time())
         return done
+
+    def peek(self, key: str) -> Done | None:
+        """As find(), but it does not count as a use, and the layer may be gone."""
+        return self._steps.get(key)
 
     def remember(self, key: str, done: Done) -> None:
         if (before := self._steps.get(key)) and before.layer and before.layer != done.layer:
@@ -223,6 +231,7 @@ class Builds:
                     Digest(entry["chain"].text()) if entry["chain"].is_given else None,
                     entry["created"].text(),
                     float(entry["used_at"].integer(least=0)),
+                    frozenset(entry["sources"].texts()),
                 )
         except FileNotFoundError:
             pass

@@ -23,6 +23,7 @@ from swarmlet.images.shellwords import Budget, Words
 from swarmlet.util.numerals import parse_duration
 
 SHELL = ("/bin/sh", "-c")
+WITH_UNSET = ("ENV", "LABEL", "VOLUME")
 #: Characters of an instruction that an error repeats.
 SHOWN = 200
 #: Characters of one instruction and ports of one EXPOSE, as many as a configuration may have.
@@ -79,9 +80,56 @@ def apply_change(config: ImageConfig, word: str, rest: str, words: Words) -> Ima
     if instruction is None:
         known = ", ".join(sorted(INSTRUCTIONS))
         raise BadChange(f"{word[:40]!r} is not an instruction for an image; these are: {known}")
-    if not rest:
+    if names := unset_by(word, rest, words):
+        return _without(config, word.upper(), names)
+    if not (rest := take_flags(word, rest)[1]):
         raise BadChange(f"{word.upper()} needs an argument")
     return instruction(config, rest, words)
+
+
+def take_flags(word: str, rest: str) -> tuple[bool, str]:
+    """Return whether the instruction *word* has --unset, and what follows its flags.
+
+    Raises BadChange for any other flag, which would otherwise become a name or a command.
+    """
+    is_unset = False
+    while rest.startswith("--") and word.upper() != "HEALTHCHECK":
+        flag, rest = _first(rest)
+        if flag == "--":
+            break
+        name, equals, value = flag.partition("=")
+        if name != "--unset" or word.upper() not in WITH_UNSET:
+            raise BadChange(f"unknown flag: {name[:40]}")
+        if equals and value.lower() not in ("true", "false"):
+            raise BadChange(f"--unset is true or false, not {value[:40]!r}")
+        is_unset = value.lower() != "false"
+    return is_unset, rest
+
+
+def unset_by(word: str, rest: str, words: Words) -> list[str]:
+    """Return the variables, labels or volumes that `--unset` removes. Raises BadChange."""
+    is_unset, rest = take_flags(word, rest)
+    if not is_unset:
+        return []
+    is_volume = word.upper() == "VOLUME"
+    names = list(_paths(rest, words) if is_volume else words.split(rest))
+    if not names or not all(names):
+        raise BadChange("--unset needs a name")
+    if not is_volume and any("=" in name for name in names):
+        raise BadChange("--unset takes names without values")
+    return names
+
+
+def _without(config: ImageConfig, word: str, names: Sequence[str]) -> ImageConfig:
+    gone = set(names)
+    if word == "ENV":
+        env = (one for one in config.env if one.partition("=")[0] not in gone)
+        return replace(config, env=tuple(env))
+    if word == "LABEL":
+        return replace(config, labels={k: v for k, v in config.labels.items() if k not in gone})
+    gone = set(map(posixpath.normpath, names))
+    volumes = (path for path in config.volumes if posixpath.normpath(path) not in gone)
+    return replace(config, volumes=tuple(volumes))
 
 
 # Instructions, each (configuration, the text behind the word, its reader) -> configuration.
@@ -173,11 +221,15 @@ def _user(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
 
 
 def _volume(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
+    return replace(config, volumes=tuple(sorted({*config.volumes, *_paths(rest, words)})))
+
+
+def _paths(rest: str, words: Words) -> tuple[str, ...]:
     listed = json_list(rest)
     paths = tuple(words.split(rest) if listed is None else map(words.content, listed))
     if not all(path.strip() for path in paths):
         raise BadChange("a volume needs a path")
-    return replace(config, volumes=tuple(sorted({*config.volumes, *paths})))
+    return paths
 
 
 def _workdir(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
@@ -259,6 +311,9 @@ def _pairs(rest: str, words: Words) -> Iterator[tuple[str, str]]:
 
 def said_by(word: str, rest: str, words: Words) -> list[str]:
     """Return what follows the instruction *word*, with values for variables. Raises BadChange."""
+    if names := unset_by(word, rest, words):
+        return ["--unset", *names]
+    _, rest = take_flags(word, rest)
     if word in ("ENV", "LABEL"):
         return [f"{key}={value}" for key, value in _pairs(rest, words)]
     listed = json_list(rest) if word == "VOLUME" else None

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import field, replace
+from itertools import chain
 
 from swarmlet.images.errors import BadChange
 from swarmlet.util.records import dataclass
@@ -22,6 +23,9 @@ EXPANDED_MAX = 1 << 20
 BUDGET_MAX = 32 << 20
 #: Characters of a value in which a pattern with wildcards is replaced: the time is their square.
 REPLACED_MAX = 4096
+#: Characters of a pattern, and what matching one character spends of the budget.
+PATTERN_MAX = 4096
+MATCH_COST = 8
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*|[0-9]+")
 _OWN = re.compile(r"[0-9]+|[@*#?$!-]")
@@ -156,7 +160,7 @@ class Words:
     ) -> tuple[str, int]:
         ends = "/}" if form in ("/", "//") else "}"
         word, at = self._read(text, at, stops=ends, depth=depth + 1, is_pattern=form[0] in "#%/")
-        pattern = _SIGN.findall(word)
+        pattern = self._pattern(word, value or "") if form[0] in "#%/" else []
         other = ""
         if form in ("/", "//") and text.startswith("/", at):
             other, at = self._read(text, at + 1, stops="}", depth=depth + 1)
@@ -173,13 +177,20 @@ class Words:
                 if not is_set and self.is_strict:
                     raise BadChange(f"{name}: {word or 'is not set'}")
             case "#":
-                found = found[_prefix(pattern, found, longest=form == "##") :]
+                found = found[_prefix(pattern, found, self.budget, longest=form == "##") :]
             case "%":
-                end = _prefix(pattern[::-1], found[::-1], longest=form == "%%")
+                end = _prefix(pattern[::-1], found[::-1], self.budget, longest=form == "%%")
                 found = found[: len(found) - end]
             case _:
-                found = _replace(found, pattern, other, every=form == "//")
+                found = _replace(found, pattern, other, self.budget, every=form == "//")
         return found, at + 1
+
+    def _pattern(self, word: str, value: str) -> list[str]:
+        """Return the characters of the pattern *word*, for which *value* is about to be copied."""
+        if len(word) > PATTERN_MAX:
+            raise BadChange(f"a pattern has at most {PATTERN_MAX} characters")
+        self.budget.spend(len(value))
+        return _SIGN.findall(word)
 
 
 def _check_length(characters: int) -> None:
@@ -187,21 +198,22 @@ def _check_length(characters: int) -> None:
         raise BadChange(f"the text is longer than {EXPANDED_MAX} characters")
 
 
-def _prefix(pattern: Sequence[str], text: str, *, longest: bool) -> int:
+def _prefix(pattern: Sequence[str], text: str, budget: Budget, *, longest: bool) -> int:
     """Return how many characters the shortest or longest beginning has that *pattern* matches."""
     found = 0
-    for end in _ends(pattern, text):
+    for end in _ends(pattern, text, budget):
         found = end
         if not longest:
             break
     return found
 
 
-def _ends(pattern: Sequence[str], text: str) -> Iterator[int]:
+def _ends(pattern: Sequence[str], text: str, budget: Budget) -> Iterator[int]:
     """Yield where a match of *pattern* (* and ? are wildcards) from the start of *text* may end.
 
     All ways are followed at once, a bit for each, so no pattern takes longer than its length.
     """
+    budget.spend(len(pattern) * MATCH_COST)
     stars = sum(1 << at for at, char in enumerate(pattern) if char == "*")
     any_one = sum(1 << at for at, char in enumerate(pattern) if char == "?")
     same: dict[str, int] = {}
@@ -216,7 +228,8 @@ def _ends(pattern: Sequence[str], text: str) -> Iterator[int]:
         return states
 
     states = skip_stars(1)
-    for end, char in enumerate((*text, "")):
+    for end, char in enumerate(chain(text, [""])):
+        budget.spend(MATCH_COST)
         if states & whole:
             yield end
         taken = states & (any_one | same.get(char, 0))
@@ -225,7 +238,7 @@ def _ends(pattern: Sequence[str], text: str) -> Iterator[int]:
             return
 
 
-def _replace(text: str, pattern: Sequence[str], other: str, *, every: bool) -> str:
+def _replace(text: str, pattern: Sequence[str], other: str, budget: Budget, *, every: bool) -> str:
     if not pattern:
         return text
     if not set(pattern) & set("*?"):
@@ -237,7 +250,7 @@ def _replace(text: str, pattern: Sequence[str], other: str, *, every: bool) -> s
         raise BadChange(f"a pattern is replaced in at most {REPLACED_MAX} characters")
     out, at = [], 0
     while at < len(text):
-        length = _prefix(pattern, text[at:], longest=True)
+        length = _prefix(pattern, text[at:], budget, longest=True)
         if length:
             out.append(other)
             at += length

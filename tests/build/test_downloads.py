@@ -133,7 +133,9 @@ def test_context_is_a_tar_a_dockerfile_or_a_repository(
     for number, (link, (text, names)) in enumerate(expected.items()):
         folder = tmp_path / str(number) / "context"
         folder.mkdir(parents=True)
-        assert fileops.fetch_context(link, str(folder)) == text
+        fetched = fileops.fetch_context(link, str(folder))
+        assert fetched.dockerfile == text
+        assert (fetched.time or 0) > 1_700_000_000
         assert sorted(path.name for path in folder.iterdir()) == names
     for wrong, complaint in (("#v2", "v2"), ("#v1:../..", "has no directory")):
         folder = tmp_path / wrong[:3] / complaint[:2]

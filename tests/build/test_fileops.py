@@ -310,7 +310,7 @@ def test_folder_is_made_where_a_link_leads(context: Path, disk: Stored) -> None:
 
 @pytest.mark.parametrize("source", ["none", "out", "../layer/etc/passwd"])
 def test_what_is_not_in_the_context_is_not_found(context: Path, disk: Stored, source: str) -> None:
-    with pytest.raises(BuildError, match="not found in the build context"):
+    with pytest.raises(BuildError, match=r"not found( in the build context|: it is a symbolic)"):
         copy(context, disk, source, target="/x")
 
 
@@ -440,6 +440,7 @@ async def test_a_process_serves_the_next_build_unless_something_went_wrong(
 
 def test_a_mount_of_a_pattern_is_its_first_match(context: Path, tmp_path: Path) -> None:
     (context / "src/a.txt").symlink_to(context / "b.txt")
+    (context / "out").unlink()
     (tmp_path / "bind").mkdir()
 
     def mount(pattern: str) -> Path:
@@ -495,3 +496,34 @@ def test_holes_of_a_file_take_no_room_in_its_copy(context: Path, disk: Stored) -
     copy(context, disk, "a.txt", target="/")
     found = Path(disk.upper, "a.txt").stat()
     assert (found.st_size, found.st_blocks < 1000) == (8 << 20, True)
+
+
+def test_a_link_that_leads_nowhere_is_never_dropped_in_silence(context: Path, disk: Stored) -> None:
+    (context / "src/key").symlink_to("/run/secrets/key")
+    for source in ("src/*", "src/key"):
+        with pytest.raises(BuildError, match="src/key: not found: it is a symbolic link"):
+            copy(context, disk, source, target="/to/")
+    assert "to/key" not in copy(context, disk, "src/*", target="/to/", exclude=("key",))
+    copy(context, disk, "src/*", target="/kept/", parents=True)
+    links = [os.readlink(f"{disk.upper}/kept/src/{name}") for name in ("key", "link")]
+    assert links == ["/run/secrets/key", "x.c"]
+
+
+def test_hard_links_are_part_of_the_cache_key(context: Path) -> None:
+    transfers = [Transfer(origin=Folder(str(context)), sources=("src",), target="/")]
+    os.link(context / "src/x.c", context / "src/twin")
+    linked = fileops.digest(transfers)
+    (context / "src/twin").unlink()
+    (context / "src/twin").write_text("src/x.c")
+    apart = fileops.digest(transfers)
+    os.link(context / "src/x.c", context / "elsewhere")  # a name that is not copied
+    assert linked != apart == fileops.digest(transfers)
+
+
+def test_many_stars_in_a_source_are_matched_at_once(context: Path, disk: Stored) -> None:
+    deep = context.joinpath(*"a" * 40)
+    deep.mkdir(parents=True)
+    (deep / ("a" * 200)).touch()
+    (deep / "b").touch()
+    sources = ("**/a/" * 20 + "b", "**/" + "*a" * 40 + "b")
+    assert copy(context, disk, *sources, target="/to/") == ["to/b"]

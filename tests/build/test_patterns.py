@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import random
+import re
+
 import pytest
 
-from swarmlet.build.patterns import BadPattern, read_ignore_file, read_patterns
+from swarmlet.build.patterns import BadPattern, Pattern, read_ignore_file, read_patterns
 
 
 @pytest.mark.parametrize(
@@ -52,3 +55,37 @@ def test_patterns_that_mean_nothing_are_refused(line: str) -> None:
 def test_patterns_for_other_clients_are_relative() -> None:
     data = b"# no\n/t/**\n! ./t/d/../a \n\n!\n*.log\n/\n"
     assert read_patterns(data) == ["t/**", "!t/a", "*.log"]
+
+
+@pytest.mark.parametrize("stars", ["*a", "**a", "**/a", "*?", "*[ab]"])
+def test_many_stars_are_matched_at_once(stars: str) -> None:
+    pattern, path = Pattern(stars * 100 + "b"), "b/" + "a/" * 200 + "a" * 200
+    assert not pattern.matches(path.removeprefix("b/"))
+    assert not pattern.matches(path)
+
+
+def test_patterns_match_as_their_regular_expressions() -> None:
+    meanings = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]", "[^a]": "[^a/]"}
+    rng = random.Random(1)
+    for _ in range(3000):
+        text = "".join(rng.choices([*meanings, *"aab/"], k=rng.randrange(7)))
+        tokens = re.findall(r"\*\*/|\*\*|\[\^a]|.", text)
+        expression = re.compile("".join(meanings.get(one, one) for one in tokens) + "(?:/.*)?")
+        pattern = Pattern(text)
+        for _ in range(10):
+            path = "".join(rng.choices("aab/", k=rng.randrange(8)))
+            assert pattern.matches(path) is bool(expression.fullmatch(path)), (text, path)
+
+
+@pytest.mark.parametrize(
+    ("data", "complaint"),
+    [
+        (b"a" * 5000, "4096 characters"),
+        (b"a\n" * 60_000, "50000 patterns"),
+        (b"#" * 5_000_000, "4 MiB"),
+    ],
+    ids=["long", "many", "large"],
+)
+def test_an_oversized_ignore_file_is_refused(data: bytes, complaint: str) -> None:
+    with pytest.raises(BadPattern, match=complaint):
+        read_ignore_file(data)

@@ -277,3 +277,67 @@ def test_arguments_that_nothing_asks_for_are_told() -> None:
     assert plan("FROM a\nARG X", X="1", HTTP_PROXY="p").warnings == ()
     (warning,) = plan("FROM a\nARG X", Y="1", Z="2").warnings
     assert "[Y Z] were not consumed" in warning
+
+
+@pytest.mark.parametrize("line", ["COPY --from=Tools /x /", "RUN --mount=from=tools,target=/m ls"])
+def test_a_later_stage_is_never_taken_for_an_image(line: str) -> None:
+    text = f"FROM a AS app\n{line}\nFROM b AS tools\n"
+    with pytest.raises(DockerfileError, match=r":2:.*defined before current stage 'app'"):
+        plan(text, "app")
+    assert plan(text, "tools").target.name == "tools"  # a stage that is not built does not count
+    given = {"target": "app", "arguments": {}, "platform": HERE, "contexts": ["tools"]}
+    assert make_plan(read_dockerfile(text.encode()), **given)  # type: ignore[arg-type]
+    made = plan("FROM a AS app\nFROM b AS tools\n", "app")
+    with pytest.raises(DockerfileError, match="defined before"):
+        evaluate(made, made.target, ImageConfig("amd64", on_build=(line,)))
+
+
+def test_unset_removes_variables_labels_and_volumes() -> None:
+    made = last(
+        "FROM a\nARG BOTH=arg NAME=b\nENV BOTH=env TOKEN=1\nLABEL a=1 b=2\nVOLUME /data/ /k\n"
+        "ENV --unset TOKEN BOTH\nLABEL --unset $NAME\nVOLUME --unset /data /never\n"
+        "ENV --unset=false NEW=${BOTH:-none}\nRUN true\n"
+    )
+    assert made.config.env == ("PATH=/bin", "NEW=none")
+    assert (made.config.labels, made.config.volumes) == ({"a": "1"}, ("/k",))
+    assert environment(made.steps[-1], {}) == ("PATH=/bin", "NEW=none", "NAME=b")
+    assert "LABEL --unset b" in [step.created_by for step in made.steps]
+
+
+@pytest.mark.parametrize(
+    ("line", "complaint"),
+    [
+        ("ENV --unset A=1", "without values"),
+        ("LABEL --unset", "needs a name"),
+        ("ENV --unset $EMPTY", "needs a name"),
+        ("ENV --unset=yes A", "true or false"),
+        *((f"{word} --unset a", "unknown flag") for word in ("ARG", "CMD", "USER", "WORKDIR")),
+        ("ENV --new=1", "unknown flag: --new"),
+    ],
+)
+def test_a_flag_never_becomes_a_name(line: str, complaint: str) -> None:
+    with pytest.raises(DockerfileError, match=complaint):
+        last(f"FROM a\n{line}\n")
+
+
+def test_an_empty_group_of_chown_is_no_group() -> None:
+    work = last("FROM a\nCOPY --chown=3000: a /\n").steps[-1].work
+    assert isinstance(work, Copy)
+    assert work.owner == "3000"
+
+
+def test_source_date_epoch_has_a_default_and_may_be_the_contexts() -> None:
+    text = "ARG SOURCE_DATE_EPOCH=86400\nFROM a\nARG SOURCE_DATE_EPOCH\n"
+    assert plan(text).epoch == 86400
+    assert plan(text, SOURCE_DATE_EPOCH="0").epoch == 0
+    assert plan(text, SOURCE_DATE_EPOCH="").epoch is None
+    local = plan(text, SOURCE_DATE_EPOCH="context")
+    assert local.epoch is None
+    assert "no effect" in local.warnings[0]
+    dockerfile = read_dockerfile(text.replace("86400", "context").encode())
+    remote = make_plan(dockerfile, target="", arguments={}, platform=HERE, context_time=7)
+    assert remote.epoch == 7
+    assert evaluate(remote, remote.target, BASE).arguments == {"SOURCE_DATE_EPOCH": "7"}
+    for wrong in ("soon", "1.5", "9" * 15):
+        with pytest.raises(BuildError, match="invalid SOURCE_DATE_EPOCH"):
+            plan(text, SOURCE_DATE_EPOCH=wrong)

@@ -363,7 +363,7 @@ async def test_images_that_cannot_be_are_named_by_their_line(yard: Yard) -> None
     with pytest.raises(BuildError, match="Dockerfile:2:6: 'Shop': a repository has no capitals"):
         await yard.build("ARG X\nFROM Shop\n")
     with pytest.raises(BuildError, match="if you mean the stage Shop, move it above this one"):
-        await yard.build("FROM scratch\nCOPY --from=Shop a /\nFROM scratch AS Shop\n", target="0")
+        await yard.build("FROM Shop\nFROM scratch AS Shop\n", target="0")
 
 
 async def test_what_a_step_wrote_is_not_unpacked_again(

@@ -53,3 +53,17 @@ async def test_no_cache_spares_the_cache_of_a_build_that_goes_on(yard: Yard) -> 
         await yard.heard.wait()
         await yard.build(f"FROM busybox\n{CACHED} test -e /cache/f\n", no_cache=True)
         nursery.cancel_scope.cancel()
+
+
+@TIMES
+async def test_files_come_from_what_a_stage_is_now(yard: Yard, arguments: dict[str, str]) -> None:
+    text = "FROM busybox AS fetch\nRUN cat /proc/sys/kernel/random/uuid | tee /got\n"
+    text += "FROM scratch AS between\nCOPY --from=fetch /got /\n"
+    text += "FROM busybox\nCOPY --from=between /got /\n"
+    await yard.build(text, arguments=arguments)
+    await yard.build(text, target="fetch", no_cache=True, arguments=arguments)
+    newer = yard.said
+    assert await yard.files(await yard.build(text, arguments=arguments)) == {"got": newer}
+    yard.images.builds.load()  # as after a restart
+    await yard.build(text, arguments=arguments)
+    assert all(step.startswith("FROM") for step in yard.done)
