@@ -43,6 +43,7 @@ from swarmlet.cluster.session import (
     bounded,
     in_pieces,
 )
+from swarmlet.images.reference import is_digest
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
 from swarmlet.model.localvolumes import Replica, ReplicaNews
@@ -105,7 +106,7 @@ class HeldImages:
         for key, entry in store.shelf.entries().items():
             if (row := known.get(key)) and row.source is entry:
                 rows[key] = row
-            else:
+            elif is_digest(entry.target.digest):  # no tag means a manifest by its SHA-512
                 names = store.shelf.names(*key)
                 image = HeldImage(entry.target.digest, names, entry.at, is_pushed=True)
                 rows[key] = _Row(entry, image, image.bytes_max)

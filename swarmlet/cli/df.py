@@ -73,9 +73,13 @@ def df(app: App, format_: str, verbose: bool) -> None:
 
     swarmlet system df
     """
-    document = app.client.get("/system/df", unmeasured=True, shortids=verbose or None)
+    document = app.client.get("/system/df", unmeasured=True, uploads=True, shortids=verbose or None)
+    uploads = document.get("UploadUsage", {})
     if not verbose:
-        show([_df_row(kind, document[key]) for kind, key in DF_KINDS.items()], DF_COLUMNS, format_)
+        rows = [_df_row(kind, document[key]) for kind, key in DF_KINDS.items()]
+        if uploads.get("TotalCount"):
+            rows.append(_df_row("Registry Uploads", uploads))
+        show(rows, DF_COLUMNS, format_)
         return
     lists = _lists(document)
     if format_ not in ("", "table"):
@@ -86,6 +90,8 @@ def df(app: App, format_: str, verbose: bool) -> None:
         show(lists[key], columns, "")
         emit("")
     emit(f"Build cache usage: {human_size(document['BuildCacheUsage']['TotalSize'])}")
+    if uploads.get("TotalCount"):
+        emit(f"Unfinished registry uploads: {human_size(uploads['TotalSize'])}")
 
 
 def _df_row(kind: str, usage: Mapping[str, int]) -> dict[str, str]:

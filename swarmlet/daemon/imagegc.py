@@ -50,7 +50,8 @@ async def collect_images(
         await trio.sleep(LOOK_INTERVAL)
         with _contained(boundary):
             store.uploads.cancel_idle()
-            is_full = await is_nearly_full(root)
+            if is_full := await is_nearly_full(root):
+                store.uploads.cancel_abandoned()
             if not is_full and trio.current_time() - collected_at < COLLECT_INTERVAL:
                 continue
             if (pins := needed()) is None and not is_alone():

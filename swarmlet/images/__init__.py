@@ -53,6 +53,6 @@ Where we differ
 - Device nodes in layers are left out. Docker makes them.
 - A layer is usable before it is on the disk, and thrown away when power fails in between.
 
-Left out: encrypted layers, Docker's schema 1, layers of Windows, digests other than SHA-256, lazy
-pulling, signatures.
+Left out: encrypted layers, Docker's schema 1, layers of Windows, running images whose digests are
+not SHA-256 (the registry stores them), lazy pulling, signatures.
 """

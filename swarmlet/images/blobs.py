@@ -4,6 +4,7 @@ Sync: call it in a worker thread, but for `size` and `hold`, which touch no disk
 several threads.
 
     blobs/sha256/HEX     a blob; its name was true when it came here, and it is durable
+    blobs/sha512/HEX     the same for one that was pushed to the registry by such a digest
     ingest/HEX           the beginning of a blob, to go on from
     ingest/new-…         a blob whose digest is not known yet; thrown away at the next start
     ingest/old-…         a blob on its way out; likewise
@@ -29,10 +30,10 @@ from typing import BinaryIO
 
 from swarmlet.files.durable import is_damage, is_disk_full, sync_folder
 from swarmlet.files.sparse import split_at_holes
-from swarmlet.images.errors import BadManifest, BlobNotFound, DigestMismatch, NoSpace
+from swarmlet.images.errors import BadManifest, BadReference, BlobNotFound, DigestMismatch, NoSpace
 from swarmlet.images.files import WRITE_BYTES, open_pipe, start_writing
 from swarmlet.images.manifest import BLOB_BYTES_MAX
-from swarmlet.images.reference import Digest, digest_of, is_digest, parse_digest
+from swarmlet.images.reference import ALGORITHMS, Digest, algorithm_of, digest_of, is_blob_digest
 
 logger = logging.getLogger(__name__)
 
@@ -71,13 +72,21 @@ class Blobs:
         for leftover in self._ingest.iterdir():
             if leftover.name.startswith(("new-", "old-")) or leftover.stat().st_mtime < oldest:
                 leftover.unlink()
-        with os.scandir(self._folder) as found, self._lock:
-            self._sizes = {
-                Digest(f"sha256:{entry.name}"): entry.stat().st_size
-                for entry in found
-                if is_digest(f"sha256:{entry.name}")
-            }
+        with self._lock:
+            sizes: dict[Digest, int] = {}
+            for folder in self._folders():
+                with os.scandir(folder) as found:
+                    sizes |= {
+                        Digest(text): entry.stat().st_size
+                        for entry in found
+                        if is_blob_digest(text := f"{folder.name}:{entry.name}")
+                    }
+            self._sizes = sizes
             self.changes += 1
+
+    def _folders(self) -> list[Path]:
+        """The directories of blobs. Only that of SHA-256 is there before it is needed."""
+        return [path for name in ALGORITHMS if (path := self._folder.with_name(name)).is_dir()]
 
     # Reading.
     def size(self, digest: Digest) -> int | None:
@@ -125,7 +134,7 @@ class Blobs:
             raise BlobNotFound(f"{self._path(digest)} cannot be read: {failure.strerror}") from None
         if len(data) > bytes_max:
             raise BadManifest(f"{digest} is too long for a document of an image")
-        if digest_of(data) != digest:
+        if digest_of(data, algorithm_of(digest)) != digest:
             self.quarantine(digest)
             raise BlobNotFound(f"{digest} was damaged on this node's disk and is gone")
         return data
@@ -136,7 +145,7 @@ class Blobs:
         Raises:
             DigestMismatch: In the place of the last block, when the blob is rotten; it is gone.
         """
-        total = hashlib.sha256()
+        total = hashlib.new(algorithm_of(digest))
         last = b""
         with self.open(digest) as file:
             file.seek(offset)
@@ -146,7 +155,7 @@ class Blobs:
                 if last:
                     yield last
                 last = block
-        if offset == 0 and f"sha256:{total.hexdigest()}" != digest:
+        if offset == 0 and f"{total.name}:{total.hexdigest()}" != digest:
             self.quarantine(digest)
             raise DigestMismatch(f"{digest} is damaged on this node's disk")
         if last:
@@ -158,7 +167,7 @@ class Blobs:
         What was verified, or written, a short time ago is not summed again: the one who gets it
         does so, too.
         """
-        total = None if offset or self._is_proven(digest) else hashlib.sha256()
+        total = None if offset or self._is_proven(digest) else hashlib.new(algorithm_of(digest))
         waiting, free = memoryview(bytearray(POUR_BYTES)), memoryview(bytearray(POUR_BYTES))
         last = waiting[:0]
         with self.open(digest) as file:
@@ -170,7 +179,7 @@ class Blobs:
                     take(last)
                 last, waiting, free = free[:count], free, waiting
         if total:
-            if f"sha256:{total.hexdigest()}" != digest:
+            if f"{total.name}:{total.hexdigest()}" != digest:
                 self.quarantine(digest)
                 raise DigestMismatch(f"{digest} is damaged on this node's disk")
             self._proven[digest] = time.monotonic()
@@ -182,11 +191,11 @@ class Blobs:
 
     def verify(self, digest: Digest) -> bool:
         """Read the whole blob and say whether its name is still true; if not, it is gone."""
-        total = hashlib.sha256()
+        total = hashlib.new(algorithm_of(digest))
         with self.open(digest) as file:
             while block := file.read(BLOCK_BYTES):
                 total.update(block)
-        if f"sha256:{total.hexdigest()}" == digest:
+        if f"{total.name}:{total.hexdigest()}" == digest:
             return True
         self.quarantine(digest)
         return False
@@ -239,9 +248,10 @@ class Blobs:
         """Take a *file* from new_file() that is on the disk for good, and is what *digest* says."""
         self._admit(file, digest, file.stat().st_size)
 
-    def put(self, data: bytes) -> Digest:
+    def put(self, data: bytes, algorithm: str = "sha256") -> Digest:
         """Store a small blob."""
         with self.write() as writer:
+            writer.use(algorithm)
             writer.write(data)
             return writer.commit()
 
@@ -262,12 +272,17 @@ class Blobs:
             )
 
     def sync_names(self) -> None:
-        sync_folder(self._folder)
+        for folder in self._folders():
+            sync_folder(folder)
 
     def _admit(self, temporary: Path, digest: Digest, size: int) -> None:
         """Give a blob its name. Of two that come at once one replaces the other: they are equal."""
+        path = self._path(digest)
+        if path.parent != self._folder:
+            path.parent.mkdir(mode=0o700, exist_ok=True)
+            sync_folder(self._folder.parent)
         with self._lock:
-            os.replace(temporary, self._path(digest))
+            os.replace(temporary, path)
             self._sizes[digest] = size
             self.changes += 1
             self._proven[digest] = time.monotonic()
@@ -319,14 +334,18 @@ class Blobs:
             if path.name.startswith(("new-", "old-")):
                 continue
             with self._lock, contextlib.suppress(FileNotFoundError):
-                if f"sha256:{path.name}" not in self._held and path.stat().st_mtime < oldest:
+                is_held = any(f"{name}:{path.name}" in self._held for name in ALGORITHMS)
+                if not is_held and path.stat().st_mtime < oldest:
                     path.unlink()
 
     def _path(self, digest: Digest) -> Path:
-        return self._folder / parse_digest(digest).removeprefix("sha256:")
+        if not is_blob_digest(digest):
+            raise BadReference(f"{digest[:80]!r} is not a digest")
+        algorithm, _, name = digest.partition(":")
+        return self._folder.with_name(algorithm) / name
 
     def _partial(self, digest: Digest) -> Path:
-        return self._ingest / parse_digest(digest).removeprefix("sha256:")
+        return self._ingest / self._path(digest).name
 
     def _name(self, kind: str) -> str:
         return f"{kind}-{os.getpid()}-{next(self._names)}"
@@ -350,7 +369,7 @@ class BlobWriter:
         self._size = size
         self._admit = admit
         self._keeps = expected is not None if keeps is None else keeps
-        self._sum = hashlib.sha256()
+        self._sum = hashlib.new(algorithm_of(expected) if expected else "sha256")
         self._done = False
         self._file = open(temporary, "ab+", buffering=0, opener=_private)  # noqa: SIM115
         self.offset = self._begun = self.hole_bytes = 0
@@ -376,8 +395,16 @@ class BlobWriter:
     def restart(self) -> None:
         """Forget the beginning: the source cannot go on in the middle."""
         self._file.truncate(0)
-        self._sum = hashlib.sha256()
+        self._sum = hashlib.new(self._sum.name)
         self.offset = self._begun = self.hole_bytes = 0
+
+    def use(self, algorithm: str) -> None:
+        """Name the blob by *algorithm*. If that is another one, what came is read again."""
+        if algorithm != self._sum.name:
+            self._sum = hashlib.new(algorithm)
+            self._file.seek(0)
+            while block := self._file.read(BLOCK_BYTES):
+                self._sum.update(block)
 
     def write(self, data: bytes | memoryview) -> None:
         """Append *data*. Raises DigestMismatch when there is more of it than was announced."""
@@ -402,7 +429,7 @@ class BlobWriter:
     @property
     def digest(self) -> Digest:
         """The digest of what came so far."""
-        return Digest(f"sha256:{self._sum.hexdigest()}")
+        return Digest(f"{self._sum.name}:{self._sum.hexdigest()}")
 
     def commit(self) -> Digest:
         """Make the blob durable and give it its name.

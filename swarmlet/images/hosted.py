@@ -6,7 +6,10 @@ processors, charts, signatures. So these manifests are kept beside the catalog o
 
     registry.json    {"shop": {"2": {"digest": …, "size": …, "mediaType": …, "at": …, "swarm": …}}}
 
-A manifest that came without a tag stands there by its digest.
+A manifest that came without a tag stands there by its digest. All repositories share the store,
+so the manifests that were deleted from one are listed too, although their blobs may stay:
+
+    registry-deleted.json    {"deleted": ["shop@sha256:…"]}
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ import logging
 import math
 import secrets
 import time
-from collections.abc import AsyncIterator, Collection, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
 from contextlib import aclosing
 from dataclasses import field, replace
 from functools import partial
@@ -26,10 +29,10 @@ import trio
 from swarmlet.files.durable import is_damage, is_disk_full, write_atomically
 from swarmlet.images.blobs import Blobs, BlobWriter, holding
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document, read_object, write_document
-from swarmlet.images.errors import BadManifest, BlobNotFound, DigestMismatch, ImageError
+from swarmlet.images.errors import BadManifest, BlobNotFound, DigestMismatch, ImageError, NoSpace
 from swarmlet.images.manifest import DEPTH_MAX, FOREIGN_LAYER, Descriptor, read_descriptor
 from swarmlet.images.policy import own_hosts
-from swarmlet.images.reference import Digest, Reference, digest_of, is_digest
+from swarmlet.images.reference import Digest, Reference, algorithm_of, digest_of, is_blob_digest
 from swarmlet.images.transfer import Workers, in_blocks
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Notifier
@@ -37,6 +40,7 @@ from swarmlet.util.waiting import Notifier
 logger = logging.getLogger(__name__)
 
 TABLE = "registry.json"
+DELETED = "registry-deleted.json"
 #: Manifests in all repositories together.
 ENTRIES_MAX = 8_000
 #: Seconds for which a manifest without a tag waits for the one that names it.
@@ -64,6 +68,7 @@ class HostedManifests:
         self._blobs = blobs
         self._workers = workers
         self._entries: Entries = {}
+        self._deleted: tuple[str, ...] = ()  # the newest last
         self.port = 0  #: of this node's registry on 127.0.0.1; 0 if it has none
         self._changing = trio.Lock()
 
@@ -78,25 +83,36 @@ class HostedManifests:
                 raise
             logger.error("registry's table lost reason=%s", error)
             self._path.replace(self._path.with_name(f"{TABLE}.damaged"))
+        try:
+            data = self._path.with_name(DELETED).read_bytes()
+            self._deleted = read_object(data, what="the deleted manifests")["deleted"].texts()
+        except FileNotFoundError:
+            self._deleted = ()
+        except (BadManifest, OSError) as error:
+            logger.warning("list of deleted manifests lost reason=%s", error)
 
     # Asking.
     def entries(self) -> Entries:
         return self._entries
 
     def repositories(self) -> set[str]:
-        return {repository for repository, tag in self._entries if not is_digest(tag)}
+        return {repository for repository, tag in self._entries if not is_blob_digest(tag)}
 
     def tags(self, repository: str, *, beside: str = "") -> dict[str, Descriptor]:
         """What the tags of *repository* mean here, but for those that the swarm *beside* has."""
         return {
             tag: entry.target
             for (name, tag), entry in self._entries.items()
-            if name == repository and not is_digest(tag)
+            if name == repository and not is_blob_digest(tag)
             if not beside or entry.swarm != beside
         }
 
     def find(self, repository: str, tag: str) -> Entry | None:
         return self._entries.get((repository, tag))
+
+    def was_deleted(self, repository: str, digest: str) -> bool:
+        """Whether the manifest was deleted at this node, and has not been pushed to it since."""
+        return f"{repository}@{digest}" in self._deleted
 
     def tag_in(self, reference: Reference) -> str:
         """Return "shop:2" for localhost:5000/shop:2; "" for a name of another registry."""
@@ -107,7 +123,7 @@ class HostedManifests:
         """Return what users call a tag of this registry; nothing for a digest."""
         return (
             (f"localhost:{self.port}/{repository}:{tag}",)
-            if self.port and not is_digest(tag)
+            if self.port and not is_blob_digest(tag)
             else ()
         )
 
@@ -125,14 +141,15 @@ class HostedManifests:
             BadManifest: It is not one.
             BlobNotFound: Something that it names is not here.
         """
-        digest = digest_of(data)
+        algorithm = algorithm_of(Digest(tag)) if is_blob_digest(tag) else "sha256"
+        digest = digest_of(data, algorithm)
         async with self._changing:
             with holding(self._blobs) as hold:
                 for named in named_in(data):
                     hold(named.digest)
                 hold(digest)
                 content = await self._workers.run(partial(_content_of, data, self._blobs, set()))
-                await self._workers.run(partial(self._blobs.put, data))
+                await self._workers.run(partial(self._blobs.put, data, algorithm))
                 target = Descriptor(digest, len(data), media_type)
                 entry = Entry(target, int(time.time()), swarm, frozenset({digest, *content}))
                 entries = dict(self._entries)
@@ -141,7 +158,19 @@ class HostedManifests:
                     entries[repository, before.target.digest] = before
                 entries.pop((repository, digest), None)  # one entry is enough to keep it
                 await self._commit({**entries, (repository, tag): entry})
+            back = {f"{repository}@{one}" for one in entry.content}
+            if not back.isdisjoint(self._deleted):
+                await self._commit_deleted([one for one in self._deleted if one not in back])
         return target
+
+    async def mark_deleted(self, repository: str, digest: Digest) -> None:
+        async with self._changing:
+            await self._commit_deleted([*self._deleted, f"{repository}@{digest}"][-ENTRIES_MAX:])
+
+    async def _commit_deleted(self, deleted: list[str]) -> None:
+        data = write_document({"deleted": deleted})
+        await self._workers.run(partial(write_atomically, self._path.with_name(DELETED), data))
+        self._deleted = tuple(deleted)
 
     async def give(self, repository: str, tag: str, swarm: str) -> None:
         """Remember that the state of *swarm* has the tag now."""
@@ -179,7 +208,7 @@ class HostedManifests:
         def stays(repository: str, tag: str, entry: Entry) -> bool:
             if entry.at > oldest or not entry.content.isdisjoint(pins):
                 return True
-            if is_digest(tag):
+            if is_blob_digest(tag):
                 return tag in meant  # the swarm may have taken a tag, and its answer was lost
             if current is None or entry.swarm != swarm:
                 return True
@@ -225,7 +254,7 @@ class HostedManifests:
 def _read_table(data: bytes, blobs: Blobs) -> Iterator[tuple[tuple[str, str], Entry]]:
     for repository, tags in read_object(data, what="the registry's table").members().items():
         for tag, item in tags.members().items():
-            target = read_descriptor(item)
+            target = read_descriptor(item, any_algorithm=True)
             try:
                 document = blobs.read(target.digest, DOCUMENT_BYTES_MAX)
                 content = _content_of(document, blobs, set())
@@ -274,16 +303,17 @@ def named_in(data: bytes) -> list[Descriptor]:
         found += document[key].items()
     if not found and not document["manifests"].is_given:
         raise BadManifest("it names no blobs: not a manifest")
-    return [replace(read_descriptor(item), annotations={}) for item in found]
+    return [replace(read_descriptor(item, any_algorithm=True), annotations={}) for item in found]
 
 
 # Blobs that clients send to this node's registry: in one piece, or in several, with breaks.
 #
-# Trio. An upload that broke off waits for an hour; a restart of the daemon ends it.
+# Trio. An upload that broke off waits for an hour, unless another one needs its place or its disk
+# space. A restart of the daemon ends it.
 
 
 #: Uploads that are open at a time, and seconds for which one waits for its next piece.
-UPLOADS_MAX = 100
+UPLOADS_MAX = 256
 IDLE_MAX = 3600.0
 #: Seconds between two uploads of one push, and for a whole push.
 PAUSE_MAX, PUSH_MAX = 60.0, 24 * 3600.0
@@ -297,6 +327,10 @@ class OutOfOrder(ImageError):
     """A piece does not begin where the one before it ended."""
 
 
+class TooManyUploads(ImageError):
+    """All uploads that may be open are receiving data right now."""
+
+
 @dataclass(slots=True)
 class Upload:
     id: str
@@ -308,6 +342,10 @@ class Upload:
     def offset(self) -> int:
         """The bytes that are here."""
         return self.writer.offset
+
+    def has_waited(self, seconds: float) -> bool:
+        """Whether no request has brought data for so long."""
+        return not self.turn.locked() and self.seen_at <= trio.current_time() - seconds
 
 
 class Uploads:
@@ -323,16 +361,32 @@ class Uploads:
         is_busy = self._open or now - self._ended_at < PAUSE_MAX
         return min(now - self._busy_since, PUSH_MAX) if is_busy else 0.0
 
+    def all(self) -> list[Upload]:
+        return list(self._open.values())
+
     async def begin(self) -> Upload:
-        """Raises NoSpace, ImageError: there are too many."""
+        """Raises NoSpace, TooManyUploads."""
         self.cancel_idle()
+        writer = await self._with_room(self._blobs.write)
         if len(self._open) >= UPLOADS_MAX:
-            raise ImageError(f"{UPLOADS_MAX} uploads are open; try again when some have ended")
-        writer = await self._workers.run(self._blobs.write)
+            waiting = [one for one in self._open.values() if one.has_waited(0)]
+            if not waiting:
+                writer.close()
+                raise TooManyUploads(f"{UPLOADS_MAX} uploads are under way; try again later")
+            self.cancel(min(waiting, key=lambda one: one.seen_at).id)
         upload = Upload(secrets.token_hex(16), writer, trio.current_time())
         self._busy_since = upload.seen_at - self.busy_seconds()
         self._open[upload.id] = upload
         return upload
+
+    async def _with_room[T](self, work: Callable[[], T]) -> T:
+        """Do *work* in a thread; again if the disk is full and abandoned uploads make room."""
+        try:
+            return await self._workers.run(work)
+        except NoSpace:
+            if not self.cancel_abandoned():
+                raise
+        return await self._workers.run(work)
 
     def find(self, id_: str) -> Upload:
         """Raises UploadNotFound."""
@@ -358,7 +412,8 @@ class Uploads:
             upload.seen_at = trio.current_time()
             async for block in blocks:
                 try:
-                    await self._workers.run(partial(self._write, upload, block))
+                    await self._with_room(partial(self._blobs.check_space, len(block)))
+                    await self._workers.run(partial(upload.writer.write, block))
                 except ImageError:
                     self.cancel(upload.id)
                     raise
@@ -367,15 +422,12 @@ class Uploads:
                     raise
                 upload.seen_at = trio.current_time()
 
-    def _write(self, upload: Upload, block: bytes) -> None:
-        self._blobs.check_space(len(block))
-        upload.writer.write(block)
-
     async def finish(self, upload: Upload, digest: Digest) -> None:
         """Give the blob its name. Raises DigestMismatch: these are other bytes, and gone."""
         async with upload.turn:
             self.find(upload.id)
             try:
+                await self._workers.run(partial(upload.writer.use, algorithm_of(digest)))
                 if upload.writer.digest != digest:
                     raise DigestMismatch(f"{digest} was announced, {upload.writer.digest} came")
                 await self._workers.run(upload.writer.commit)
@@ -385,9 +437,20 @@ class Uploads:
 
     def cancel_idle(self) -> None:
         """Give up those that have waited too long for their next piece."""
-        for old in list(self._open.values()):
-            if old.seen_at < trio.current_time() - IDLE_MAX and not old.turn.locked():
-                self.cancel(old.id)
+        for upload in self.all():
+            if upload.has_waited(IDLE_MAX):
+                self.cancel(upload.id)
+
+    def abandoned(self) -> list[Upload]:
+        """Those that have waited longer than a client that is still pushing would."""
+        return [upload for upload in self._open.values() if upload.has_waited(PAUSE_MAX)]
+
+    def cancel_abandoned(self) -> int:
+        """Give those up, because their disk space is wanted; return their bytes."""
+        abandoned = self.abandoned()
+        for upload in abandoned:
+            self.cancel(upload.id)
+        return sum(upload.offset for upload in abandoned)
 
     def cancel(self, id_: str) -> None:
         """Forget an upload, and what came of it unless it got its name."""

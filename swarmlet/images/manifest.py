@@ -17,7 +17,7 @@ from typing import Any
 from swarmlet.fields.reader import Field
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document, write_document
 from swarmlet.images.errors import BadManifest, NoPlatform
-from swarmlet.images.reference import Digest, is_digest
+from swarmlet.images.reference import Digest, is_blob_digest, is_digest
 from swarmlet.util.records import dataclass
 
 OCI_INDEX = "application/vnd.oci.image.index.v1+json"
@@ -159,9 +159,9 @@ def _read_manifest(document: Field, kind: str) -> Manifest:
     return Manifest(config, tuple(layers), kind, document["annotations"].text_map())
 
 
-def read_descriptor(entry: Field) -> Descriptor:
+def read_descriptor(entry: Field, *, any_algorithm: bool = False) -> Descriptor:
     text = entry["digest"].text()
-    if not is_digest(text):
+    if not (is_blob_digest(text) if any_algorithm else is_digest(text)):
         entry["digest"].refuse(f"{text[:80]!r} is not a SHA-256 digest")
     return Descriptor(
         Digest(text),

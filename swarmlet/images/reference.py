@@ -19,8 +19,10 @@ from swarmlet.images.errors import BadReference
 from swarmlet.util.records import dataclass
 
 Digest = NewType("Digest", str)
-"""`sha256:` and 64 lower-case hex digits. Made by parse_digest or digest_of alone."""
+"""`sha256:` and 64 lower-case hex digits. Only the registry's content may also have `sha512:`."""
 
+#: What OCI has registered for the digests of blobs.
+ALGORITHMS = ("sha256", "sha512")
 DEFAULT_REGISTRY = "docker.io"
 #: Podman's name for images built on a host. No registry has that name without a port.
 NO_REGISTRY = "localhost"
@@ -39,6 +41,7 @@ _REGISTRY = re.compile(rf"(?:{_LABEL}(?:\.{_LABEL})*|\[[0-9a-fA-F:]+\])(?::[0-9]
 _COMPONENT = re.compile(r"[a-z0-9]+(?:(?:\.|__|_|-+)[a-z0-9]+)*")
 _TAG = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
+_BLOB_DIGEST = re.compile(r"sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128}")
 _BARE_ID = re.compile(r"[0-9a-f]{64}")
 
 
@@ -147,8 +150,17 @@ def parse_digest(text: str) -> Digest:
     return Digest(text)
 
 
-def digest_of(data: bytes) -> Digest:
-    return Digest(f"sha256:{hashlib.sha256(data).hexdigest()}")
+def digest_of(data: bytes, algorithm: str = "sha256") -> Digest:
+    return Digest(f"{algorithm}:{hashlib.new(algorithm, data).hexdigest()}")
+
+
+def algorithm_of(digest: Digest) -> str:
+    return digest.partition(":")[0]
+
+
+def is_blob_digest(text: str) -> bool:
+    """Whether *text* can name a blob in the store. Images that run have only SHA-256 digests."""
+    return _BLOB_DIGEST.fullmatch(text) is not None
 
 
 def is_digest(text: str) -> bool:

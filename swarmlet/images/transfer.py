@@ -39,7 +39,7 @@ from swarmlet.images.blobs import BLOCK_BYTES, Blobs, BlobWriter, Pipe
 from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.errors import BlobNotFound, DigestMismatch, ImageError, NoSpace
 from swarmlet.images.manifest import Descriptor
-from swarmlet.images.reference import Digest, digest_of
+from swarmlet.images.reference import Digest, algorithm_of, digest_of
 from swarmlet.images.unpack import Readable
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Turns, for_each
@@ -424,9 +424,9 @@ class Fetcher:
                 data += block
                 if len(data) > DOCUMENT_BYTES_MAX:
                     raise DigestMismatch(f"{digest} is too long for a manifest")
-        if digest_of(data) != digest:
-            raise DigestMismatch(f"{digest} was wanted, but the bytes are {digest_of(data)}")
-        await self._workers.run(partial(self._blobs.put, data))
+        if (found := digest_of(data, algorithm := algorithm_of(digest))) != digest:
+            raise DigestMismatch(f"{digest} was wanted, but the bytes are {found}")
+        await self._workers.run(partial(self._blobs.put, data, algorithm))
 
     async def _ask_each(
         self,

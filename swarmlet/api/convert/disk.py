@@ -15,6 +15,7 @@ NAMES = {
     "container": ("Containers", "ContainerUsage"),
     "volume": ("Volumes", "VolumeUsage"),
     "build-cache": ("BuildCache", "BuildCacheUsage"),
+    "upload": ("Uploads", "UploadUsage"),  # ours, for clients that ask for it
 }
 
 

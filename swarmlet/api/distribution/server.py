@@ -6,12 +6,23 @@ import hmac
 import json
 import logging
 import re
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
-from dataclasses import replace
+from dataclasses import field, replace
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote, unquote
 
+import trio
+
+from swarmlet.api.distribution.ranges import chunk_start, wanted_range
+from swarmlet.api.distribution.referrers import (
+    Referrer,
+    describe_referrer,
+    listing_tag,
+    read_listing,
+    subject_of,
+    write_listing,
+)
 from swarmlet.api.distribution.repositories import Repositories, Repository
 from swarmlet.api.http.router import image_status
 from swarmlet.docker.localauth import REGISTRY_AUTH
@@ -33,11 +44,18 @@ from swarmlet.images.errors import (
     DigestMismatch,
     ImageError,
 )
-from swarmlet.images.hosted import OutOfOrder, Upload, UploadNotFound, named_in
-from swarmlet.images.manifest import INDEXES, OCI_INDEX, OCI_MANIFEST
+from swarmlet.images.hosted import OutOfOrder, TooManyUploads, Upload, UploadNotFound, named_in
+from swarmlet.images.manifest import INDEXES, OCI_INDEX, OCI_MANIFEST, Descriptor
 from swarmlet.images.peers import fetch_named
 from swarmlet.images.policy import OWN_REALM, OWN_USER
-from swarmlet.images.reference import Digest, digest_of, is_digest, parse_digest, parse_reference
+from swarmlet.images.reference import (
+    ALGORITHMS,
+    Digest,
+    algorithm_of,
+    digest_of,
+    is_blob_digest,
+    parse_reference,
+)
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import SOURCE_FAULTS, BlobSource, BlobStream
 from swarmlet.util.records import dataclass
@@ -54,7 +72,6 @@ PAGE: Final = 1000
 #: What goes wrong, in the protocol's codes.
 CODES: Final[tuple[tuple[type[ImageError], str], ...]] = (
     (UploadNotFound, "BLOB_UPLOAD_UNKNOWN"),
-    (OutOfOrder, "BLOB_UPLOAD_INVALID"),
     (BlobNotFound, "MANIFEST_BLOB_UNKNOWN"),
     (DigestMismatch, "DIGEST_INVALID"),
     (BadManifest, "MANIFEST_INVALID"),
@@ -65,9 +82,9 @@ CODES: Final[tuple[tuple[type[ImageError], str], ...]] = (
 class Refusal(Exception):
     """An answer of the protocol that is an error."""
 
-    def __init__(self, status: int, code: str, message: str) -> None:
+    def __init__(self, status: int, code: str, message: str, headers: Headers = ()) -> None:
         super().__init__(message)
-        self.status, self.code = status, code
+        self.status, self.code, self.headers = status, code, headers
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,20 +92,23 @@ class Registry:
     store: ImageStore
     repositories: Repositories
     is_mirror: bool = False
+    #: Held while a list of referrers is read, changed and written.
+    listing: trio.Lock = field(default_factory=trio.Lock)
 
     async def respond(self, request: Request) -> Answer:
         """Answer *request*; whatever goes wrong is an answer, too."""
         try:
             answer = await self._respond(request)
         except Refusal as error:
-            answer = refuse(error.status, error.code, str(error))
+            answer = refuse(error.status, error.code, str(error), error.headers)
+        except TooManyUploads as error:
+            answer = refuse(429, "TOOMANYREQUESTS", str(error), (("Retry-After", "5"),))
         except ApiError as error:
             code = {403: "DENIED", 503: "UNAVAILABLE"}.get(error.status, "UNKNOWN")
             answer = refuse(error.status, code, str(error))
         except ImageError as error:
             code = next((code for kind, code in CODES if isinstance(error, kind)), "UNKNOWN")
-            status = 416 if isinstance(error, OutOfOrder) else image_status(error)
-            answer = refuse(status, code, str(error))
+            answer = refuse(image_status(error), code, str(error))
         except OSError as error:
             answer = refuse(500, "UNKNOWN", str(error))
         except Exception as error:
@@ -132,19 +152,17 @@ class Registry:
     async def get_manifest(self, request: Request, name: str, reference: str) -> Answer:
         repository = await self._find(name, reference)
         media_type = None
-        if is_digest(reference):
-            digest = Digest(reference)
+        if digest := _digest_in(reference):
+            await self._check_not_deleted(name, digest)
         elif target := repository.tags.get(reference):
             digest, media_type = target.digest, target.media_type
         else:
             raise Refusal(404, "MANIFEST_UNKNOWN", f"{name}:{reference} was not pushed here")
-        try:
-            data = await self.store.read_document(digest, repository.sources)
-        except BlobNotFound as error:
-            text = f"{name}:{reference}: no node that is up has it ({error})"
-            raise Refusal(404, "MANIFEST_UNKNOWN", text) from None
-        may_push = request.method == "HEAD" and is_digest(reference) and not self.is_mirror
-        if may_push and (await self._lacks(name, data) or await self._has_only_part(name, data)):
+        data = await self._read_manifest(name, digest, repository)
+        may_push = request.method == "HEAD" and is_blob_digest(reference) and not self.is_mirror
+        if may_push and (
+            await self._lacks(name, digest, data) or await self._has_only_part(name, data)
+        ):
             raise Refusal(404, "MANIFEST_UNKNOWN", f"{name}@{reference} was not pushed here")
         headers = (
             ("Content-Type", media_type or _media_type_of(data)),
@@ -153,13 +171,20 @@ class Registry:
         )
         return Response(200, data, headers)
 
-    async def _lacks(self, name: str, manifest: bytes) -> bool:
+    async def _read_manifest(self, name: str, digest: Digest, repository: Repository) -> bytes:
+        try:
+            return await self.store.read_document(digest, repository.sources)
+        except BlobNotFound as error:
+            text = f"{name}@{digest}: no node that is up has it ({error})"
+            raise Refusal(404, "MANIFEST_UNKNOWN", text) from None
+
+    async def _lacks(self, name: str, digest: Digest, manifest: bytes) -> bool:
         """Whether *manifest* refers to an image, as a signature does, and is not in *name*.
 
-        All else is shared by all repositories. But a client lists a referrer under the tag
-        `sha256-…` of its image only when it pushes it, and it pushes only what is missing.
+        All else is shared by all repositories. But a referrer is listed for its image only when
+        it is pushed, and a client pushes only what is missing.
         """
-        subject, digest = read_document(manifest, what="a manifest")["subject"], digest_of(manifest)
+        subject = read_document(manifest, what="a manifest")["subject"]
         shelved = (one for (home, _), one in self.store.shelf.entries().items() if home == name)
         if not subject.is_given or any(digest in one.content for one in shelved):
             return False
@@ -169,7 +194,7 @@ class Registry:
         indexes = {
             one.digest for one in known if one.media_type in INDEXES and self.store.has(one.digest)
         }
-        if listing := repository.tags.get(subject["digest"].text("").replace(":", "-")):
+        if listing := repository.tags.get(listing_tag(subject["digest"].text(""))):
             indexes.add(listing.digest)
         for index in indexes:
             known += named_in(await self.store.read_document(index, repository.sources))
@@ -196,24 +221,33 @@ class Registry:
 
     async def put_manifest(self, request: Request, name: str, reference: str) -> Answer:
         data = await request.body.read(DOCUMENT_BYTES_MAX)
-        digest = digest_of(data)
-        if is_digest(reference) and reference != digest:
-            raise DigestMismatch(f"{reference} was announced, but the manifest is {digest}")
-        if not is_digest(reference):
+        if announced := _digest_in(reference):
+            if (found := digest_of(data, algorithm_of(announced))) != announced:
+                raise DigestMismatch(f"{announced} was announced, but the manifest is {found}")
+        else:
             parse_reference(f"localhost:5000/{name}:{reference}")
         media_type = request.headers.get("content-type", "").partition(";")[0].strip()
         if not media_type or media_type == "application/json":
             media_type = _media_type_of(data)
-        await self._gather(name, data)
-        shelf, swarm = self.store.shelf, self.repositories.swarm
-        if swarm and not is_digest(reference):
-            # The swarm must hear only of what is kept here, and the tag moves only if it agrees.
-            target = await shelf.put(name, digest, data, media_type, swarm)
-            await self.repositories.put(name, reference, target)
-        await shelf.put(name, reference, data, media_type, swarm)
+        subject = subject_of(data)
+        target = await self._store(name, reference, data, media_type)
+        digest = target.digest
         logger.info("manifest pushed name=%s reference=%s digest=%s", name, reference, digest)
         where = ("Location", f"/v2/{name}/manifests/{digest}")
-        return Response(201, b"", (where, ("Docker-Content-Digest", digest)))
+        headers: Headers = (where, ("Docker-Content-Digest", digest))
+        if subject is not None:
+            await self._change_referrers(name, subject, digest, describe_referrer(data, target))
+            headers += (("OCI-Subject", subject),)
+        return Response(201, b"", headers)
+
+    async def _store(self, name: str, reference: str, data: bytes, media_type: str) -> Descriptor:
+        await self._gather(name, data)
+        shelf, swarm = self.store.shelf, self.repositories.swarm
+        if swarm and not is_blob_digest(reference):
+            # The swarm must hear only of what is kept here, and the tag moves only if it agrees.
+            target = await shelf.put(name, digest_of(data), data, media_type, swarm)
+            await self.repositories.put(name, reference, target)
+        return await shelf.put(name, reference, data, media_type, swarm)
 
     async def _gather(self, name: str, manifest: bytes) -> None:
         """Bring what *manifest* needs from other nodes, as far as they have it.
@@ -233,52 +267,134 @@ class Registry:
                 return
 
     async def delete_manifest(self, request: Request, name: str, reference: str) -> Answer:
-        """A tag alone, or with a digest all tags that mean it."""
-        tags = (await self.repositories.find(name)).tags
-        gone = [tag for tag, target in tags.items() if reference in (tag, target.digest)]
-        shelved = self.store.shelf.find(name, reference)
-        if not gone and shelved is None:
+        """A tag alone, or with a digest the manifest and all tags that mean it."""
+        repository, shelf = await self.repositories.find(name), self.store.shelf
+        gone = [tag for tag, target in repository.tags.items() if reference in (tag, target.digest)]
+        if digest := _digest_in(reference):
+            await self._detach(name, digest, repository, has_tags=bool(gone))
+        elif not gone and shelf.find(name, reference) is None:
             raise Refusal(404, "MANIFEST_UNKNOWN", f"{name}:{reference} was not pushed here")
-        if gone:
-            await self.repositories.remove(name, gone)
-        await self.store.shelf.remove(name, [*gone, reference], self.store.in_use())
+        await self._remove_tags(name, gone)
+        await shelf.remove(name, [reference], self.store.in_use())
+        if digest:
+            await shelf.mark_deleted(name, digest)
         return Response(202)
+
+    async def _detach(
+        self, name: str, digest: Digest, repository: Repository, *, has_tags: bool
+    ) -> None:
+        """Check that the manifest can be deleted, and take it out of its subject's referrers."""
+        subject = None
+        try:
+            await self._check_not_deleted(name, digest)
+            subject = subject_of(await self._read_manifest(name, digest, repository))
+        except Refusal:
+            if not has_tags:  # tags can be deleted while the nodes with the manifest are down
+                raise
+        others = [tag for tag in repository.tags if not subject or tag != listing_tag(subject)]
+        if tag := await self._index_with(digest, repository, others):
+            text = f"{digest} is part of the index {name}:{tag}; delete that first"
+            raise Refusal(405, "DENIED", text)
+        if subject is not None:
+            await self._change_referrers(name, subject, digest, None)
+
+    async def _remove_tags(self, name: str, tags: Sequence[str]) -> None:
+        if tags:
+            await self.repositories.remove(name, tags)
+            await self.store.shelf.remove(name, tags, self.store.in_use())
+
+    async def _check_not_deleted(self, name: str, digest: Digest) -> None:
+        if self.store.shelf.was_deleted(name, digest):
+            # It may have been pushed again, to another node.
+            repository = await self.repositories.find(name)
+            is_tagged = any(target.digest == digest for target in repository.tags.values())
+            if not is_tagged and not await self._index_with(digest, repository, repository.tags):
+                raise Refusal(404, "MANIFEST_UNKNOWN", f"{name}@{digest} was deleted")
+
+    async def _index_with(self, digest: Digest, repository: Repository, tags: Iterable[str]) -> str:
+        """Return one of *tags* that means an index with *digest* in it; "" if none does."""
+        sources = list(repository.sources)
+        for tag in tags:
+            if (target := repository.tags[tag]).media_type in INDEXES:
+                with suppress(BlobNotFound):
+                    index = await self.store.read_document(target.digest, sources)
+                    if any(one.digest == digest for one in named_in(index)):
+                        return tag
+        return ""
+
+    # Referrers.
+    async def list_referrers(self, request: Request, name: str, digest: str) -> Answer:
+        if self.is_mirror:  # an empty list would say that the image has no signature
+            raise Refusal(404, "NOT_FOUND", "a mirror does not know the referrers of an image")
+        referrers = await self._referrers(name, _digest(digest))
+        headers: Headers = (("Content-Type", OCI_INDEX),)
+        if kind := request.query.text("artifactType"):
+            # A media type has no blanks: that was a plus sign which the client did not escape.
+            kind = kind.replace(" ", "+")
+            referrers = [one for one in referrers if one.get("artifactType") == kind]
+            headers += (("OCI-Filters-Applied", "artifactType"),)
+        return Response(200, write_listing(referrers), headers)
+
+    async def _referrers(self, name: str, subject: Digest) -> list[Referrer]:
+        repository = await self.repositories.find(name)
+        if (listing := repository.tags.get(listing_tag(subject))) is None:
+            return []
+        try:
+            return read_listing(await self.store.read_document(listing.digest, repository.sources))
+        except BlobNotFound as error:  # 404 would say that there is no referrers API
+            raise ApiError(503, f"no node that is up has the referrers ({error})") from None
+
+    async def _change_referrers(
+        self, name: str, subject: Digest, digest: Digest, referrer: Referrer | None
+    ) -> None:
+        """List the manifest *digest* as *referrer* of *subject*; with None no longer."""
+        async with self.listing:
+            before = await self._referrers(name, subject)
+            after = [one for one in before if one.get("digest") != digest]
+            after += [referrer] if referrer else []
+            if len(after) == len(before):
+                return
+            if after:
+                await self._store(name, listing_tag(subject), write_listing(after), OCI_INDEX)
+            else:
+                await self._remove_tags(name, [listing_tag(subject)])
 
     # Blobs.
     async def get_blob(self, request: Request, name: str, digest: str) -> Answer:
-        wanted = _digest(digest)
-        start, end = _range_of(request)
-        stack = AsyncExitStack()
-        try:
-            blob = await self._open_blob(stack, name, wanted, start)
-            assert blob.size is not None
-            if start and start >= blob.size:
-                raise Refusal(416, "RANGE_INVALID", f"the blob has {blob.size} bytes")
-        except BaseException:
-            await stack.aclose()
-            raise
-        last = blob.size - 1 if end is None else min(end, blob.size - 1)
-        left = last + 1 - start
+        wanted, etag = _digest(digest), f'"{digest}"'
+        async with AsyncExitStack() as stack:
+            blob = await self._open_blob(stack, name, wanted, 0)
+            size, part = blob.size, None
+            assert size is not None
+            if request.method == "GET" and request.headers.get("if-range", etag) == etag:
+                part = wanted_range(request.headers.get("range", ""), size)
+            if part is not None and not part:
+                unsatisfied = (("Content-Range", f"bytes */{size}"),)
+                return refuse(416, "RANGE_INVALID", f"the blob has {size} bytes", unsatisfied)
+            if part and part.start:
+                await stack.aclose()
+                blob = await self._open_blob(stack, name, wanted, part.start)
+            close = stack.pop_all().aclose
+        length = len(part) if part else size
         headers: Headers = (
             ("Content-Type", "application/octet-stream"),
-            ("Content-Length", str(left)),
+            ("Content-Length", str(length)),
             ("Accept-Ranges", "bytes"),
             ("Docker-Content-Digest", digest),
-            ("Etag", f'"{digest}"'),
+            ("Etag", etag),
         )
-        is_part = "range" in request.headers and request.method != "HEAD"
-        if is_part:
-            headers += (("Content-Range", f"bytes {start}-{last}/{blob.size}"),)
+        if part:
+            headers += (("Content-Range", f"bytes {part.start}-{part[-1]}/{size}"),)
 
         async def produce(send: Send) -> None:
-            rest = left
+            rest = length
             async for chunk in blob.chunks:
                 await send(chunk[:rest])
                 rest -= len(chunk)
                 if rest <= 0:
                     break
 
-        return Streamed(206 if is_part else 200, produce, headers, stack.aclose)
+        return Streamed(206 if part else 200, produce, headers, close)
 
     async def _open_blob(
         self, stack: AsyncExitStack, name: str, digest: Digest, start: int
@@ -298,10 +414,17 @@ class Registry:
             digest = _digest(mount)
             if await self._has_or_takes(digest, query.text("from") or name):
                 return _stored(name, digest)
+        if (algorithm := query.text("digest-algorithm")) not in ("", *ALGORITHMS):
+            raise Refusal(400, "DIGEST_INVALID", f"{algorithm[:20]!r} is not sha256 or sha512")
+        whole = _digest(query.text("digest")) if query.text("digest") else None
         upload = await self.store.uploads.begin()
-        if digest_text := query.text("digest"):
-            return await self._finish(request, upload, name, _digest(digest_text))
-        return _progress(202, name, upload)
+        if whole is None:
+            upload.writer.use(algorithm or "sha256")
+            return _progress(202, name, upload)
+        try:
+            return await self._finish(request, upload, name, whole)
+        finally:
+            self.store.uploads.cancel(upload.id)  # the client was not told where to resume it
 
     async def _has_or_takes(self, digest: Digest, repository: str) -> bool:
         if self.store.has(digest):
@@ -319,9 +442,7 @@ class Registry:
 
     async def continue_upload(self, request: Request, name: str, upload: str) -> Answer:
         found = self.store.uploads.find(upload)
-        start = re.match(r"(?:bytes[ =])?([0-9]{1,18})-", request.headers.get("content-range", ""))
-        async with aclosing(request.body.pieces()) as pieces:
-            await self.store.uploads.append(found, pieces, int(start[1]) if start else None)
+        await self._append(request, name, found)
         return _progress(202, name, found)
 
     async def end_upload(self, request: Request, name: str, upload: str) -> Answer:
@@ -329,10 +450,19 @@ class Registry:
         return await self._finish(request, found, name, digest)
 
     async def _finish(self, request: Request, upload: Upload, name: str, digest: Digest) -> Answer:
-        async with aclosing(request.body.pieces()) as pieces:
-            await self.store.uploads.append(upload, pieces)
+        await self._append(request, name, upload)
         await self.store.uploads.finish(upload, digest)
         return _stored(name, digest)
+
+    async def _append(self, request: Request, name: str, upload: Upload) -> None:
+        headers = request.headers
+        try:
+            start = chunk_start(headers.get("content-range", ""), headers.get("content-length", ""))
+            async with aclosing(request.body.pieces()) as pieces:
+                await self.store.uploads.append(upload, pieces, start)
+        except OutOfOrder as error:
+            where = _progress(416, name, upload).headers
+            raise Refusal(416, "BLOB_UPLOAD_INVALID", str(error), where) from None
 
     async def cancel_upload(self, request: Request, name: str, upload: str) -> Answer:
         self.store.uploads.find(upload)
@@ -341,7 +471,7 @@ class Registry:
 
     async def _find(self, name: str, reference: str) -> Repository:
         """The repository, unless it is asked for what this node has itself."""
-        if is_digest(reference) and self.store.has(Digest(reference)):
+        if is_blob_digest(reference) and self.store.has(Digest(reference)):
             return Repository()
         return await self.repositories.find(name)
 
@@ -359,6 +489,7 @@ ROUTES: Final[Sequence[tuple[re.Pattern[str], Mapping[str, Handler]]]] = (
             "DELETE": Registry.delete_manifest,
         },
     ),
+    (re.compile(f"{_NAME}/referrers/(?P<digest>[^/]+)"), {"GET": Registry.list_referrers}),
     (re.compile(f"{_NAME}/blobs/uploads/?"), {"POST": Registry.begin_upload}),
     (
         re.compile(f"{_NAME}/blobs/uploads/(?P<upload>[^/]+)"),
@@ -374,16 +505,14 @@ ROUTES: Final[Sequence[tuple[re.Pattern[str], Mapping[str, Handler]]]] = (
 
 
 def _digest(text: str) -> Digest:
-    try:
-        return parse_digest(text)
-    except BadReference as error:
-        raise Refusal(400, "DIGEST_INVALID", str(error)) from None
+    if not is_blob_digest(text):
+        raise Refusal(400, "DIGEST_INVALID", f"{text[:80]!r} is not a sha256 or sha512 digest")
+    return Digest(text)
 
 
-def _range_of(request: Request) -> tuple[int, int | None]:
-    """The first byte that is wanted, and the last one if it is named."""
-    found = re.fullmatch(r"bytes=([0-9]{1,18})-([0-9]{0,18})", request.headers.get("range", ""))
-    return (int(found[1]), int(found[2]) if found[2] else None) if found else (0, None)
+def _digest_in(reference: str) -> Digest | None:
+    """Return the digest that the reference of a manifest is; None if it is a tag."""
+    return _digest(reference) if ":" in reference else None
 
 
 def _media_type_of(data: bytes) -> str:
@@ -420,9 +549,9 @@ def _stored(name: str, digest: Digest) -> Response:
     return Response(201, b"", headers)
 
 
-def refuse(status: int, code: str, message: str) -> Response:
+def refuse(status: int, code: str, message: str, headers: Headers = ()) -> Response:
     document = {"errors": [{"code": code, "message": message, "detail": None}]}
-    return Response(status, json.dumps(document).encode(), JSON)
+    return Response(status, json.dumps(document).encode(), (*JSON, *headers))
 
 
 # Who may use the registry and the mirror: only callers with the password (daemon/passwords.py).

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -45,6 +46,13 @@ async def disk_usage(call: Call) -> Answer:
     of_volumes = partial(_of_volumes, unmeasured=request.query.flag("unmeasured"))
     measures = MEASURES | {"volume": of_volumes}
     usages = {kind: await measures[kind](node) for kind in KINDS if kind in kinds}
+    if "image" in usages:
+        uploads, images = _of_uploads(node), usages["image"]
+        if request.query.flag("uploads"):
+            usages["upload"] = uploads
+        else:  # Docker's clients have no row for them
+            size, free = images.size + uploads.size, images.reclaimable + uploads.reclaimable
+            usages["image"] = replace(images, size=size, reclaimable=free)
     if "container" in usages:
         ids = listed_ids(call)
         for row in usages["container"].rows:
@@ -61,6 +69,16 @@ async def _of_images(node: LocalNode) -> Usage:
     size = used.blob_bytes + used.layer_bytes - node.images.steps_size  # those are builds'
     idle = node.images.idle_bytes(node.needed_images())
     return Usage(rows, sum(row["Containers"] > 0 for row in rows), size, idle)
+
+
+def _of_uploads(node: LocalNode) -> Usage:
+    """Unfinished uploads to this node's registry."""
+    abandoned = {upload.id for upload in node.images.uploads.abandoned()}
+    rows = [
+        {"ID": upload.id, "Size": upload.offset, "InUse": upload.id not in abandoned}
+        for upload in node.images.uploads.all()
+    ]
+    return Usage.of(rows, lambda row: row["InUse"], lambda row: row["Size"])
 
 
 async def _of_containers(node: LocalNode) -> Usage:
@@ -171,10 +189,12 @@ async def prune_images(call: Call) -> Answer:
         for image in images.catalog
         if not may_prune(filters, image.config.labels, image.config.created_at)
     }
+    freed = images.uploads.cancel_abandoned()
     removal = await images.collect(pins, tagged_too=every)
+    freed += removal.freed_bytes
     rows = write_removal(call, removal)
-    tell_prune(call, "image", removal.freed_bytes)
-    return json_response({"ImagesDeleted": rows or None, "SpaceReclaimed": removal.freed_bytes})
+    tell_prune(call, "image", freed)
+    return json_response({"ImagesDeleted": rows or None, "SpaceReclaimed": freed})
 
 
 async def list_plugins(call: Call) -> Answer:
