@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +12,7 @@ from swarmlet.build.buildkit.protocol import control
 from swarmlet.build.buildkit.status import CLIPPED, WAITING_BYTES_MAX, Backlog, Status
 from swarmlet.build.errors import DockerfileError
 from swarmlet.build.progress import Began, Ended, Planned, Said, Vertex
+from tests.build.test_buildkit import PLUGINS, needs_buildx
 from tests.build.yard import Yard
 from tests.engine.box import box
 
@@ -110,3 +112,25 @@ async def test_a_wrong_file_or_an_endless_stream_is_refused_in_one_line() -> Non
             said = [one for one in done.stderr.splitlines() if "Broken pipe" not in one]
             assert (done.code, len(said)) == (1, 1), (line, done.stderr)
             assert complaint in said[0], line
+
+
+@pytest.mark.level5
+@needs_buildx
+async def test_a_loud_command_does_not_grow_the_daemon() -> None:
+    async with box() as b:
+        folder = Path(b.lab.folder)
+        (folder / "docker").mkdir()
+        (folder / "docker/cli-plugins").symlink_to(PLUGINS)
+
+        async def peak_after(command: str) -> tuple[int, str]:
+            # Nobody reads what buildx prints at first, so it cannot keep up however fast it is.
+            build = "docker buildx build --progress plain - 2>&1 | (sleep 2; tail -n 20)"
+            words = ("env", f"DOCKER_CONFIG={folder}/docker", "sh", "-c", build)
+            done = await b.host.run(*words, stdin=f"FROM busybox\nRUN {command}\n")
+            peak = "awk '/VmHWM/ {print $2}' /proc/$(pgrep -of 'swarmlet[.]daemon')/status"
+            return int((await b.host.run("sh", "-c", peak)).stdout) << 10, done.stdout
+
+        before, _ = await peak_after("true")
+        after, said = await peak_after("yes $(seq 200) | head -c 200000000; echo; echo end$((6*7))")
+        assert "end42" in said
+        assert after - before < 40 << 20

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.images.reference import digest_of
 from tests.e2e.cluster import Swarm, wait_listening
 from tests.lab import Host, Lab, eventually
 
@@ -41,6 +42,44 @@ async def check_that_strangers_are_refused(host: Host) -> None:
     await host.wait_ready()
     assert (await host.run("cat", AUTH_FILE)).stdout == before, "logins outlast a restart"
     await eventually(lambda: host.run("swarmlet", "manifest", "inspect", "localhost:5000/shop:2"))
+
+
+async def curl(host: Host, method: str, path: str, body: str = "") -> tuple[int, str]:
+    """Ask the registry of *host*, with its password; return status and body."""
+    auths = json.loads((await host.run("cat", AUTH_FILE)).stdout)["auths"]
+    login = ("-H", f"Authorization: Basic {auths['localhost:5000']['auth']}")
+    data = ("-H", "Content-Type:", "--data-binary", body) if body else ()
+    words = ("-X", method, "-w", "%{http_code}", *login, *data, f"localhost:5000{path}")
+    said = (await host.run("curl", "-s", *words)).stdout
+    return int(said[-3:]), said[:-3]
+
+
+async def check_that_referrers_are_those_of_all_nodes(first: Host, second: Host) -> None:
+    image, empty = digest_of(b"an image"), digest_of(b"{}", "sha512")
+    pushed = []
+    for host in (first, second):
+        config = {"mediaType": f"signature/{host.name}", "digest": empty, "size": 2}
+        subject = {"mediaType": "a/b", "digest": image, "size": 8}
+        manifest = json.dumps({"schemaVersion": 2, "config": config, "subject": subject})
+        pushed.append(digest := digest_of(manifest.encode(), "sha512"))
+        await curl(host, "POST", f"/v2/signed/blobs/uploads/?digest={empty}", "{}")
+        assert await curl(host, "PUT", f"/v2/signed/manifests/{digest}", manifest) == (201, "")
+
+    async def listed() -> list[str]:
+        _, body = await curl(first, "GET", f"/v2/signed/referrers/{image}")
+        return [one["digest"] for one in json.loads(body).get("manifests", ())]
+
+    await eventually(listed, until=lambda found: found == pushed)
+    assert await curl(second, "DELETE", f"/v2/signed/manifests/{pushed[0]}") == (202, "")
+    await eventually(listed, until=lambda found: found == pushed[1:])
+
+
+async def check_that_an_unfinished_upload_is_shown(host: Host) -> None:
+    await curl(host, "POST", "/v2/left/blobs/uploads/")
+    (upload,) = json.loads((await host.api("GET", "/system/df?uploads=1")).body)["Uploads"]
+    await curl(host, "PATCH", f"/v2/left/blobs/uploads/{upload['ID']}", "half a layer")
+    rows = await host.run("swarmlet", "system", "df", "--format", "{{.Type}}: {{.Size}}")
+    assert "Registry Uploads: 12B" in rows.stdout
 
 
 async def test_what_is_pushed_to_one_node_runs_on_each() -> None:
@@ -141,6 +180,8 @@ async def test_what_is_pushed_to_one_node_runs_on_each() -> None:
             return answer.code != 0
 
         await eventually(is_gone)
+        await check_that_referrers_are_those_of_all_nodes(h2, h3)
+        await check_that_an_unfinished_upload_is_shown(h3)
 
         # What no service needs outlives the node that it was pushed to, too.
         spare = "localhost:5000/spare:1"
