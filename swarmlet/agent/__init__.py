@@ -13,7 +13,7 @@ From the leader to the disk
 
 From a task to its containers
     worker.py        one loop for each task; lifecycle.py (pure) says what to do next
-    task.py          what is known about one task, and the report that is made of it
+    task.py          one task with its list of containers, and the report that is made of it
     factory.py       creates a container: taskconfig.py and templates.py give its configuration,
                      taskvolumes.py and replicavolumes.py its volumes
     sidecars.py      the init containers and sidecars of a task

@@ -36,7 +36,6 @@ from swarmlet.cluster.session import (
 )
 from swarmlet.engine.executor import Executor
 from swarmlet.engine.host import is_booting
-from swarmlet.engine.notes import Cause
 from swarmlet.engine.overrides import Overrides
 from swarmlet.engine.taskids import task_of
 from swarmlet.engine.tasks import TaskDetails
@@ -267,11 +266,6 @@ class Agent:
         task = self.worker.tasks.get(task_of(container))
         known = containers_of(task, self.find_network) if task is not None else ()
         return next((one for one in known if one.container == container), None)
-
-    def note_end_by_hand(self, container: str) -> None:
-        """A user ends *container*, which does not count as a failure of its task."""
-        if (task := self.worker.tasks.get(task_of(container))) is not None:
-            task.causes.setdefault(container, Cause(by_hand=True))
 
     def cluster(self) -> ClusterView | None:
         return next(self.assignment.all(Kind.CLUSTER, ClusterView), None)

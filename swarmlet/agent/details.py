@@ -28,7 +28,7 @@ def containers_of(
     entry: LocalTask, find_network: Callable[[str], NetworkView | None]
 ) -> Iterator[TaskDetails]:
     """Yield its present container, its sidecars, and those that have exited."""
-    task, made_from = entry.task, entry.config
+    task, made_from = entry.task, entry.main.config
     if task is None or made_from is None:
         return
     config = _as_assigned(made_from, task)
@@ -45,7 +45,7 @@ def containers_of(
         container=entry.container,
         name=own_name,
         config=_as_it_is_now(config, task, find_network),
-        health=entry.health,
+        health=entry.main.health,
         restarts=entry.progress.attempt,
         is_log_only=entry.is_log_only,
         ports=tuple(
@@ -81,23 +81,23 @@ def _sidecars_of(
     entry: LocalTask, task: TaskAssignment, find_network: Callable[[str], NetworkView | None]
 ) -> Iterator[TaskDetails]:
     for sidecar in task.template.sidecars:
-        part = entry.parts.get(sidecar.name)
-        if part is None or part.config is None:
+        local = entry.sidecars.get(sidecar.name)
+        if local is None or local.config is None:
             continue
         view = part_of(task, sidecar, "host")
-        made_from = replace(part.config, image=sidecar.container.image)
+        made_from = replace(local.config, image=sidecar.container.image)
         config = _as_it_is_now(made_from, view, find_network)
-        name = part.config.labels.get(TASK_NAME, view.name)
-        for older in part.made:
-            if older != part.container:
+        name = local.config.labels.get(TASK_NAME, view.name)
+        for older in local.made:
+            if older != local.container:
                 ended = TaskDetails(container=older, name=name, config=made_from, is_log_only=True)
                 yield ended
         yield TaskDetails(
-            container=part.container,
+            container=local.container,
             name=name,
             config=config,
-            health=part.health,
-            restarts=part.restarts,
+            health=local.health,
+            restarts=local.restarts,
             is_log_only=entry.is_log_only,
         )
 

@@ -22,7 +22,6 @@ from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.task import LocalTask
 from swarmlet.engine.executor import Executor
 from swarmlet.engine.health.checker import plain
-from swarmlet.engine.notes import Cause, Note, leave_cause, read_cause
 from swarmlet.engine.taskids import TASK_ID, attempt_of
 from swarmlet.engine.volumes.anonymous import image_volumes_of, remove_unused
 from swarmlet.model import (
@@ -39,7 +38,6 @@ from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.rootfs import upper_of
 from swarmlet.runtime.state import ContainerState, KeptFiles, Status
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
@@ -140,59 +138,32 @@ class FileRetention:
                     logger.warning("files not removed id=%s reason=%s", container, exc)
 
 
-@dataclass(frozen=True, slots=True)
-class Earlier:
-    ends: tuple[End, ...]
-
-
-#: Left with each container of a task, from its second attempt on.
-EARLIER = Note("earlier", Earlier, outlives_boot=True)
-
-
 class ExitedContainers:
-    """*why* puts a failure into words (Worker._why); *is_removed* says what a user removes."""
+    """*why* puts a failure into words (Worker._why)."""
 
-    def __init__(
-        self,
-        executor: Executor,
-        why: Callable[[str, BaseException], str],
-        is_removed: Callable[[str], bool],
-    ) -> None:
-        self._is_removed = is_removed
+    def __init__(self, executor: Executor, why: Callable[[str, BaseException], str]) -> None:
+        self._runs = executor.records
         self._executor = executor
         self._supervisor = executor.supervisor
         self._why = why
         self.files = FileRetention(executor.supervisor)
 
-    async def blame(self, entry: LocalTask, container: str, fault: str) -> None:
-        """Note that *container* is to be stopped for a *fault* that a check or a hook has found."""
-        await self.note_cause(entry, container, Cause(fault=fault))
-
-    async def note_cause(self, entry: LocalTask, container: str, cause: Cause) -> None:
-        """Keep why one of the entry's containers is ended, also for the next daemon."""
-        there = self._supervisor.state_of
-        entry.causes = {id_: one for id_, one in entry.causes.items() if there(id_)}
-        entry.causes[container] = cause
-        await leave_cause(self._supervisor, container, cause)
-
-    def recall_cause(self, entry: LocalTask, container: str) -> None:
-        if cause := read_cause(self._supervisor, container):
-            entry.causes[container] = cause
+    def _is_removed(self, container: str) -> bool:
+        return self._runs.of(container).is_removed
 
     async def note_ends(self, entry: LocalTask, container: str) -> None:
         """Keep with a new *container* how earlier attempts ended: their containers may not stay."""
         if entry.ends:
-            note = Earlier(entry.ends)
-            await trio.to_thread.run_sync(EARLIER.leave, self._supervisor, container, note)
+            await self._runs.store(container, earlier=entry.ends)
 
     def recall_ends(self, entry: LocalTask, states: Sequence[ContainerState]) -> None:
-        """From the newest of the task's containers that has the note."""
-        notes = (EARLIER.read(self._supervisor, one.id) for one in reversed(states))
-        entry.ends = next((note.ends for note in notes if note), ())
+        """From the newest of the task's containers whose record has any."""
+        recorded = (self._runs.of(one.id).earlier for one in reversed(states))
+        entry.ends = next(filter(None, recorded), ())
 
     async def retire(self, entry: LocalTask, exited: Exit) -> None:
         """The entry's container has ended, and another one is to take its place."""
-        container, entry.container = entry.container, ""
+        container, entry.main.container = entry.container, ""
         end = _end_of(container, exited, entry.log_tail, entry.error)
         earlier = [known for known in entry.ends if known.container != container]
         await self._remember(entry, [*earlier, end])
@@ -249,7 +220,7 @@ class ExitedContainers:
         """Remove the entry's container, if it has one, and keep nothing of it."""
         if entry.container:
             await self.remove(entry.container)
-            entry.container = ""
+            entry.main.container = ""
 
     async def remove(self, container: str) -> None:
         try:
@@ -308,5 +279,5 @@ def _end_of(container: str, exited: Exit, log_tail: Sequence[str], error: str = 
         exit_code=None if exited.lost else exited.code,
         error=error or exited.text,
         last_words=last_words(log_tail),
-        by_hand=exited.by_hand,
+        by_hand=exited.by_user,
     )

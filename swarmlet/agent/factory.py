@@ -15,7 +15,7 @@ from swarmlet.agent import taskconfig as containers
 from swarmlet.agent.images import Images, UnpackedImage
 from swarmlet.agent.lifecycle import Phase
 from swarmlet.agent.readyports import ReadyPorts, ready_ports_of
-from swarmlet.agent.task import LocalSidecar, LocalTask
+from swarmlet.agent.task import LocalTask
 from swarmlet.agent.templates import Place
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import Kind, NetworkView, PayloadView, ServiceView, TaskAssignment
@@ -82,9 +82,11 @@ class ContainerFactory:
         task = entry.task
         if task is None or not task.keeps_volumes or entry.progress.phase is Phase.ENDED:
             return
-        holders: list[tuple[TaskAssignment, LocalTask | LocalSidecar]] = [(task, entry)]
-        made = (one for one in task.template.sidecars if one.name in entry.parts)
-        holders += ((containers.part_of(task, one, "host"), entry.parts[one.name]) for one in made)
+        holders = [(task, entry.main)]
+        made = (one for one in task.template.sidecars if one.name in entry.sidecars)
+        holders += (
+            (containers.part_of(task, one, "host"), entry.sidecars[one.name]) for one in made
+        )
         for part, holder in holders:
             if replicavolumes.of_task_alone(part, holder.config):
                 async with self._renaming:
@@ -98,9 +100,7 @@ class ContainerFactory:
         if task is None or task.desired > Desired.RUNNING or entry.progress.phase is Phase.ENDED:
             self._volumes.claims.pop(entry.id, None)
             return
-        # Those that an image asks for are known only once a container was made.
-        configs = [entry.config, *(part.config for part in entry.parts.values())]
-        points = [point for config in configs if config for point in config.mounts]
+        points = entry.mounts  # those that an image asks for are known only once one was made
         if any(container.mounts for container in task.template.containers):
             mounting = task.template.changed_containers(
                 lambda container: replace(container, env=(), command=(), args=(), hostname="")

@@ -12,7 +12,14 @@ import enum
 from collections.abc import Iterable
 from typing import TypeAlias
 
-from swarmlet.model import Desired, RestartCondition, RestartPolicy, TaskState
+from swarmlet.model import (
+    Desired,
+    RestartCondition,
+    RestartPolicy,
+    Sidecar,
+    TaskState,
+    TaskTemplate,
+)
 from swarmlet.util.records import dataclass
 
 #: Restarts of one task on its host, within the window, before the managers decide again.
@@ -24,6 +31,8 @@ DRAIN_SECONDS = 0.5
 #: The same for a task that has no virtual IP or drains its connections: clients may keep its
 #: address until they next ask for the name. Docker waits as long.
 LINGER_SECONDS = 2.0
+#: How a sidecar that ended is started again: soon, and with longer and longer pauses.
+SIDECAR_RESTARTS = RestartPolicy(delay=1.0)
 
 
 class Phase(enum.Enum):
@@ -47,7 +56,7 @@ class Exit:
     at: float = 0.0
     lost: bool = False  # it was not observed, or went with its host: the code says nothing
     unseen: bool = False  # it is lost though its host stayed up
-    by_hand: bool = False  # a user ended it, as with `docker stop`
+    by_user: bool = False  # a user ended it, as with `docker stop`
     fault: str = ""  # for which it was stopped. Many programs end with 0 at their signal
     with_host: bool = False  # it was stopped because its host shut down
 
@@ -162,9 +171,9 @@ def _after_exit(
         return Finish(end, exited.text)
     if policy.condition is RestartCondition.ON_FAILURE and exited.succeeded:
         return Finish(end)
-    recent = () if exited.by_hand else _within_window(progress.recent, now)
+    recent = () if exited.by_user else _within_window(progress.recent, now)
     if connected:  # the managers count those that are limited: so there are no more than asked for
-        most = 0 if policy.max_attempts and not exited.by_hand else LOCAL_ATTEMPTS
+        most = 0 if policy.max_attempts and not exited.by_user else LOCAL_ATTEMPTS
     else:
         most = policy.max_attempts or len(recent) + 1
     if len(recent) >= most:
@@ -180,9 +189,18 @@ def restarted(local: Progress, attempt: int, now: float) -> Progress:
     An end that a user brought about does not count as a failure: it delays no later restart.
     """
     recent = _within_window(local.recent, now)
-    if local.exit is None or not local.exit.by_hand:
+    if local.exit is None or not local.exit.by_user:
         recent = (*recent, now)
     return Progress(phase=Phase.PREPARED, attempt=attempt, recent=recent)
+
+
+def restarts_sidecar(template: TaskTemplate, sidecar: Sidecar, exited: Exit) -> bool:
+    """Whether a *sidecar* is started again by itself. One that its task waits for is not."""
+    if sidecar in template.awaited:
+        return False
+    if sidecar.restart is RestartCondition.ON_FAILURE:
+        return not exited.succeeded
+    return sidecar.restart is RestartCondition.ANY
 
 
 def keeps_files(policy: RestartPolicy) -> bool:

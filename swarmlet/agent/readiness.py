@@ -1,6 +1,6 @@
 """When a running task may be sent connections, and when the last one has ended.
 
-A shell around readyports.py, checker.py and probes.py. It looks at the sockets in the task's own
+A shell around readyports.py and the engine's checks. It looks at the sockets in the task's own
 network namespace.
 """
 
@@ -21,21 +21,13 @@ from overlay.rtnetlink import NetlinkSocket
 from overlay.sockets import read_connected, read_listeners, stop_refusing
 from overlay.topology import Protocol
 from swarmlet.agent.readyports import TIMEOUT, TIMEOUT_WITH_IPV6, ReadyPorts
-from swarmlet.agent.task import LocalSidecar, LocalTask
-from swarmlet.engine.health.checker import (
-    Health,
-    HealthLog,
-    SavedHealth,
-    load_health,
-    save_health,
-)
-from swarmlet.engine.health.probes import Gate, Probes, gate_of
-from swarmlet.engine.notes import Note
-from swarmlet.model import ContainerTemplate, Healthcheck, TaskState
+from swarmlet.agent.task import LocalTask
+from swarmlet.engine.executor import Executor
+from swarmlet.engine.records import Health
+from swarmlet.engine.run import Checks
+from swarmlet.model import TaskState
 from swarmlet.network.sockets import look_inside, sockets_of
 from swarmlet.runtime.state import ContainerState
-from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.util.records import dataclass
 
 #: Seconds from one look at a task's sockets to the next: at first, and later.
 LOOK_FIRST, LOOK_LAST = 0.01, 0.25
@@ -48,15 +40,6 @@ COUNT_FIRST, COUNT_RARER = 0.5, 3
 _Port: TypeAlias = tuple[Protocol, int]
 _CONNECTED = Protocol.TCP, Protocol.SCTP
 _NONE: frozenset[_Port] = frozenset()
-
-
-@dataclass(frozen=True, slots=True)
-class MostPorts:
-    count: int
-
-
-#: Left with a container that has closed a port: how many ports count at most.
-MOST_PORTS = Note("ports", MostPorts, outlives_boot=False)
 
 
 class _Pace:
@@ -73,19 +56,15 @@ class _Pace:
 
 
 def await_readiness(
-    entry: LocalTask,
-    template: ContainerTemplate,
-    check: Healthcheck | None,
-    ready_ports: ReadyPorts | None,
+    entry: LocalTask, checks: Checks, ready_ports: ReadyPorts | None
 ) -> tuple[TaskState, str]:
     """Note what a container that is being started has to pass; return its state and message."""
-    entry.gate, entry.health, entry.awaits = gate_of(template), HealthLog(), None
-    entry.listens, entry.owes_hooks = None, bool(template.post_start)
-    if entry.gate.is_closed:
+    entry.main.begin(checks)
+    entry.awaits = entry.listens = None
+    if entry.main.gate.is_closed:
         return TaskState.STARTING, "started, and not ready yet"
-    if check is not None:
+    if checks.health is not None:
         # As Docker counts: a task with a health check runs once it has passed.
-        entry.health = HealthLog(Health.STARTING)
         return TaskState.STARTING, "started, and its health check has not passed yet"
     if ready_ports is not None and (
         ready_ports.awaited or ready_ports.usual or ready_ports.datagrams
@@ -95,65 +74,37 @@ def await_readiness(
 
 
 def note_readiness(
-    supervisor: Supervisor, entry: LocalTask, coming: tuple[TaskState, str] | None = None
+    executor: Executor, entry: LocalTask, coming: tuple[TaskState, str] | None = None
 ) -> None:
     """Leave for the next daemon what has changed of a task's containers.
 
     Also before a start, which may outlive this daemon: then with the *coming* state and message.
     """
     state, message = coming or (entry.reached, entry.message)
-    containers: list[LocalTask | LocalSidecar] = [entry, *entry.parts.values()]
-    for one in containers:
-        saved = SavedHealth(
-            health=one.health.status,
-            is_closed=one.gate.is_closed,
-            has_started=one.gate.has_started,
-            was_ready=one.gate.was_ready,
-            owes_hooks=one.owes_hooks,
-        )
-        if one is entry:
-            saved = replace(
-                saved,
-                is_opening=entry.awaits is not None,
-                is_starting=max(entry.reached, state) < TaskState.RUNNING,
-                message=message,
-                held=None if coming else entry.held,  # it may get ready unseen
-                ready_since=entry.ready_since,
-            )
-        noted = one.noted or (one.container, SavedHealth())
-        if one.container and (one.container, saved) != noted:
-            save_health(supervisor, one.container, saved)
-            one.noted = one.container, saved
-
-
-def recall_checks(
-    supervisor: Supervisor, one: LocalTask | LocalSidecar, state: ContainerState
-) -> SavedHealth:
-    """Give *one* what an earlier daemon's checks had found of its container."""
-    found = load_health(supervisor, state)
-    one.health, one.noted = HealthLog(found.health), (state.id, found)
-    one.gate = Gate(found.is_closed, has_started=found.has_started, was_ready=found.was_ready)
-    one.owes_hooks = found.owes_hooks
-    return found
+    saved = replace(
+        entry.main.saved,
+        is_opening=entry.awaits is not None,
+        is_starting=max(entry.reached, state) < TaskState.RUNNING,
+        message=message,
+        held=None if coming else entry.held,  # it may get ready unseen
+        ready_since=entry.ready_since,
+    )
+    executor.save(entry.main, saved)
+    for sidecar in entry.sidecars.values():
+        executor.save(sidecar)
 
 
 async def follow_readiness(
-    supervisor: Supervisor,
-    entry: LocalTask,
-    template: ContainerTemplate,
-    check: Healthcheck | None,
-    reach: Callable[[TaskState, str], None],
+    executor: Executor, entry: LocalTask, checks: Checks, reach: Callable[[TaskState, str], None]
 ) -> str:
     """Keep in *entry* whether the task is ready.
 
-    Returns what its health *check* or its start check said, once it is unhealthy.
+    Returns what its health check or its start check said, once it is unhealthy.
     """
-    container = supervisor.state_of(entry.container)
-    assert container is not None, entry.container
 
     def tell() -> None:
-        entry.error = entry.gate.error
-        if entry.gate.is_closed:
+        entry.error = entry.main.gate.error
+        if entry.main.gate.is_closed:
             reach(entry.reached, "started, and not ready")
         else:
             reach(TaskState.RUNNING, "started")
@@ -161,13 +112,17 @@ async def follow_readiness(
     def tell_health(health: Health) -> None:
         reach(entry.reached if health is Health.UNHEALTHY else TaskState.RUNNING, health.value)
 
-    async def follow_health() -> str:
-        if check is None:
+    async def wait_open() -> None:
+        if (container := executor.supervisor.state_of(entry.container)) is not None:
             await _wait_open(entry, container, reach)
-        return await probes.follow_health(check, entry.health, tell_health)
 
-    probes = Probes(supervisor, container, entry.gate, tell)
-    return await probes.follow(template, follow_health)
+    return await executor.check(
+        entry.main,
+        checks,
+        health_changed=tell_health,
+        gate_changed=tell,
+        without_health_check=wait_open,
+    )
 
 
 async def _wait_open(
@@ -195,7 +150,7 @@ async def _wait_open(
 
 
 async def count_ports(
-    supervisor: Supervisor,
+    executor: Executor,
     entry: LocalTask,
     tell: Callable[[LocalTask], None],
     turn: trio.Lock,
@@ -207,11 +162,10 @@ async def count_ports(
     host's tasks take their *turn*: after the daemon's start all are due, and would take all its
     threads. *usual* is on how many the service's tasks were last known to listen.
     """
-    container = supervisor.state_of(entry.container)
+    container = executor.supervisor.state_of(entry.container)
     assert container is not None, entry.container
-    async with turn:
-        noted = await trio.to_thread.run_sync(MOST_PORTS.read, supervisor, entry.container)
-    most = noted.count if noted else math.inf
+    noted = executor.records.of(entry.container).most_ports
+    most = math.inf if noted is None else noted
     since, pause = 0.0, 0.0
     while most or entry.listens != 0:
         await trio.sleep(max(COUNT_FIRST, pause))
@@ -223,9 +177,7 @@ async def count_ports(
             if age >= TIMEOUT:
                 if entry.listens is not None and count < entry.listens:
                     most = count
-                    await trio.to_thread.run_sync(
-                        MOST_PORTS.leave, supervisor, entry.container, MostPorts(count)
-                    )
+                    executor.records.note(entry.container, most_ports=count)
                 elif count > (usual if entry.listens is None else entry.listens):
                     since = age  # a late one may be open for a moment only: look again soon
             if count != entry.listens:

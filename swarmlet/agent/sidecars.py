@@ -22,17 +22,18 @@ import trio
 from swarmlet.agent import taskconfig as containers
 from swarmlet.agent.exited import ExitedContainers
 from swarmlet.agent.factory import ContainerFactory
-from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
-from swarmlet.agent.readiness import note_readiness, recall_checks
-from swarmlet.agent.task import LocalSidecar, LocalTask
+from swarmlet.agent.lifecycle import LOCAL_WINDOW, SIDECAR_RESTARTS, Phase, restarts_sidecar
+from swarmlet.agent.readiness import note_readiness
+from swarmlet.agent.task import LocalContainer, LocalTask
 from swarmlet.cluster.session import TaskAssignment
 from swarmlet.engine.executor import Executor
-from swarmlet.engine.health.checker import Health, HealthLog, is_ending
+from swarmlet.engine.health.checker import HealthLog, is_ending
 from swarmlet.engine.health.config import as_asked
-from swarmlet.engine.health.probes import Gate, Probes, gate_of
-from swarmlet.engine.hooks import is_running, run_after_start
+from swarmlet.engine.health.probes import Gate
+from swarmlet.engine.records import Health
+from swarmlet.engine.run import Checks
 from swarmlet.engine.taskids import attempt_of, sidecar_id
-from swarmlet.model import RestartCondition, RestartPolicy, Sidecar
+from swarmlet.model import Sidecar
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.util.boundary import Boundary
@@ -41,8 +42,6 @@ from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
-#: How a sidecar that ended is started again: soon, and with longer and longer pauses.
-RESTARTS = RestartPolicy(delay=1.0)
 #: Seconds after which what was wrong with it before is not shown any more.
 SETTLED_SECONDS = 10.0
 
@@ -96,12 +95,12 @@ class Sidecars:
                         break
                 else:
                     early.start_soon(self._keep_one, entry, task, sidecar)
-                    await self._wait_started(entry.parts[sidecar.name], sidecar)
+                    await self._wait_started(entry.sidecars[sidecar.name], sidecar)
             early.cancel_scope.cancel()  # keep() takes them over
         self.expect(entry, task)
 
     async def _ends_well(self, entry: LocalTask, sidecar: Sidecar) -> bool:
-        container = entry.parts[sidecar.name].container
+        container = entry.sidecars[sidecar.name].container
         await self._executor.wait(container)
         ended = entry.exit_of(self._supervisor.state_of(container))
         if not ended.succeeded:
@@ -113,9 +112,9 @@ class Sidecars:
             self._tell(entry)
         return ended.succeeded
 
-    async def _wait_started(self, part: LocalSidecar, sidecar: Sidecar) -> None:
+    async def _wait_started(self, local: LocalContainer, sidecar: Sidecar) -> None:
         """What follows may need it, as a migration needs the proxy to its database."""
-        while as_asked(sidecar.container.start_check) and not part.gate.has_started:
+        while as_asked(sidecar.container.start_check) and not local.gate.has_started:
             await self._probed.wait()
 
     def have_begun(self, entry: LocalTask, attempt: int) -> bool:
@@ -127,12 +126,12 @@ class Sidecars:
     ) -> list[ContainerState]:
         """Return a sidecar's containers; take over the last if an earlier daemon made it."""
         states = self._of(entry, sidecar.name)
-        if states and (part := entry.parts[sidecar.name]).container != states[-1].id:
+        if states and (local := entry.sidecars[sidecar.name]).container != states[-1].id:
             state = states[-1]
             view = containers.part_of(task, sidecar, _users_of(state))
-            part.container, part.config = state.id, self._factory.recall(view, state)
-            part.restarts = len(states) - 1
-            recall_checks(self._supervisor, part, state)  # it may have ended since
+            local.container, local.config = state.id, self._factory.recall(view, state)
+            local.restarts = len(states) - 1
+            self._executor.adopt(local, state)  # it may have ended since
             self.expect(entry, task)
         return states
 
@@ -141,11 +140,13 @@ class Sidecars:
         for one in task.template.sidecars:
             states = self._of(entry, one.name)
             if states and states[-1].exit is not None:
-                is_due = _is_started_again(task, one, entry.exit_of(states[-1]))
+                is_due = restarts_sidecar(task.template, one, entry.exit_of(states[-1]))
             else:
                 is_due = not states or states[-1].status is Status.CREATED
             if is_due and not one.is_awaited:
-                entry.parts.setdefault(one.name, LocalSidecar()).health = HealthLog(Health.STARTING)
+                entry.sidecars.setdefault(one.name, LocalContainer()).health = HealthLog(
+                    Health.STARTING
+                )
 
     async def keep(self, entry: LocalTask, task: TaskAssignment) -> None:
         """Keep those running that live beside the task's own container, until cancelled.
@@ -222,11 +223,13 @@ class Sidecars:
         failed = self.failed(entry, entry.task) if entry.task else None
         for state in sorted(self._of(entry), key=lambda state: state is failed):
             await self._exited.remove(state.id)
-        entry.parts.clear()
+        entry.sidecars.clear()
 
     def _of(self, entry: LocalTask, name: str = "") -> list[ContainerState]:
         """The containers of its sidecars, or of one of them, oldest first."""
-        made = (id_ for key, part in entry.parts.items() if name in ("", key) for id_ in part.made)
+        made = (
+            id_ for key, local in entry.sidecars.items() if name in ("", key) for id_ in local.made
+        )
         return [state for state in map(self._supervisor.state_of, made) if state is not None]
 
     async def _attempt(
@@ -253,7 +256,7 @@ class Sidecars:
         failures = 0
         # The task is not ready while one of its containers is not there.
         absent = HealthLog(Health.STARTING)
-        part = entry.parts.setdefault(sidecar.name, LocalSidecar(health=absent))
+        local = entry.sidecars.setdefault(sidecar.name, LocalContainer(health=absent))
         while True:
             states = self._recall(entry, task, sidecar)
             state = states[-1] if states else None
@@ -269,25 +272,25 @@ class Sidecars:
                     entry, sidecar.name, partial(self._follow, entry, sidecar, state)
                 ):
                     continue
-            elif not _is_started_again(task, sidecar, entry.exit_of(state)):
-                part.health, part.gate, part.owes_hooks = HealthLog(), Gate(), False
+            elif not restarts_sidecar(task.template, sidecar, entry.exit_of(state)):
+                local.health, local.gate, local.owes_hooks = HealthLog(), Gate(), False
                 self._tell(entry)
                 return
             else:
                 if state.started_at and state.exit.finished_at - state.started_at > LOCAL_WINDOW:
-                    part.restarts = 0
-                part.health, part.gate = absent, Gate()
+                    local.restarts = 0
+                local.health, local.gate = absent, Gate()
                 text = entry.exit_of(state).text.removeprefix("task: ") or "ended"
                 self._complain(entry, sidecar.name, f"{text}; it is started again")
-                await trio.sleep(RESTARTS.delay_after(part.restarts))
-                part.restarts += 1
+                await _back_off(local, local.restarts)
+                local.restarts += 1
                 await self._forget(states[:-1])
                 if await self._attempt(
                     entry, sidecar.name, partial(self._start, entry, task, sidecar)
                 ):
                     continue
                 failures += 1
-            await trio.sleep(RESTARTS.delay_after(failures))
+            await _back_off(local, failures)
 
     async def _forget(self, states: Sequence[ContainerState]) -> None:
         """Remove the containers before the last one that ended, whose log tells why."""
@@ -297,12 +300,12 @@ class Sidecars:
     async def _start(self, entry: LocalTask, task: TaskAssignment, sidecar: Sidecar) -> None:
         own = self._supervisor.state_of(entry.container)
         assert own is not None, "sidecars are created after the task's own container"
-        part = entry.parts.setdefault(sidecar.name, LocalSidecar())
+        local = entry.sidecars.setdefault(sidecar.name, LocalContainer())
         states = self._of(entry, sidecar.name)
         # Of a job whose own container was faster there is nothing left to share but the network.
         partner = 0 if sidecar.init or not own.status.running else own.pid
         is_made = states and states[-1].status is Status.CREATED
-        if not is_made or part.partner != partner:
+        if not is_made or local.partner != partner:
             filled = await self._factory.fill_in(task)
             asked = next(c for c in filled.template.sidecars if c.name == sidecar.name)
             view = containers.part_of(filled, asked, _users_of(own))
@@ -315,75 +318,84 @@ class Sidecars:
             host = await self._factory.host_of(view, netns, partner)
             life = int(states[-1].id.rpartition(".")[2]) + 1 if states else 0
             container = sidecar_id(entry.container, sidecar.name, life)
-            part.made = [*(state.id for state in states), container]
+            local.made = (*(state.id for state in states), container)
             lender = own if sidecar.is_awaited else None
             try:
-                part.config = await self._factory.make(container, view, image, host, lender)
+                local.config = await self._factory.make(container, view, image, host, lender)
             except RuntimeFailure, OSError:
                 if not partner or not await is_ending(self._supervisor, own.id):
                     raise
                 await self._start(entry, task, sidecar)  # its namespaces went meanwhile
                 return
-            part.container, part.partner = container, partner
+            local.container, local.partner = container, partner
             await self._exited.note_ends(entry, container)
-        checked = part.config is not None and as_asked(part.config.healthcheck) is not None
-        part.gate = Gate() if sidecar.is_awaited else gate_of(sidecar.container)
-        is_awaited = checked and not sidecar.is_awaited and not part.gate.is_closed
-        part.health = HealthLog(Health.STARTING if is_awaited else Health.NONE)
-        part.owes_hooks = bool(sidecar.container.post_start)
-        note_readiness(self._supervisor, entry)
+        local.begin(_checks_of(sidecar, local))
+        note_readiness(self._executor, entry)
         try:
-            await self._executor.start(part.container)
+            await self._executor.start(local.container)
         except RuntimeFailure as failure:
             if failure.step == "execute":  # its exit code says less
-                await self._exited.blame(entry, part.container, str(failure))
+                await self._executor.blame(local.container, str(failure))
             raise
         self._tell(entry)
         await self._after_start(entry, sidecar)
 
     async def _after_start(self, entry: LocalTask, sidecar: Sidecar) -> None:
-        part = entry.parts[sidecar.name]
-        if not part.owes_hooks:
+        local = entry.sidecars[sidecar.name]
+        if not local.owes_hooks:
             return
         hooks = sidecar.container.post_start
-        if fault := await run_after_start(self._supervisor, part.container, hooks):
-            await self._exited.blame(entry, part.container, fault)
-            await self._executor.stop(part.container)
+        if fault := await self._executor.run_post_start(local, hooks):
+            await self._executor.stop(local.container)
             raise UnusableTemplate(f"container {sidecar.name}: {fault}")
-        if not (sidecar.is_awaited or is_running(self._supervisor, part.container)):
-            return  # _keep_one decides whether the task is ready without it
-        part.owes_hooks = False
-        note_readiness(self._supervisor, entry)
+        if local.owes_hooks and not sidecar.is_awaited:
+            return  # it has ended, and _keep_one decides whether the task is ready without it
+        local.owes_hooks = False
+        note_readiness(self._executor, entry)
         self._tell(entry)
 
     async def _follow(self, entry: LocalTask, sidecar: Sidecar, state: ContainerState) -> None:
         """Return when the container has ended; one that is not healthy any more is stopped."""
         await self._after_start(entry, sidecar)  # if that was cut off
-        part = entry.parts[sidecar.name]
-        check = as_asked(part.config.healthcheck) if part.config is not None else None
+        local = entry.sidecars[sidecar.name]
 
         def tell() -> None:
             self._probed.ring()
-            self._complain(entry, sidecar.name, part.gate.error)
+            self._complain(entry, sidecar.name, local.gate.error)
             self._tell(entry)
 
-        async def look() -> None:
-            probes = Probes(self._supervisor, state, part.gate, tell)
-            health = partial(probes.follow_health, check, part.health, lambda _: self._tell(entry))
-            if not entry.cause_of(state.id).fault:
-                said = await probes.follow(sidecar.container, health)
-                await self._exited.blame(entry, state.id, f"unhealthy: {said}")
-            await self._stop(sidecar, state)
+        async def find_fault() -> str:
+            said = await self._executor.check(
+                local,
+                _checks_of(sidecar, local),
+                health_changed=lambda _: self._tell(entry),
+                gate_changed=tell,
+            )
+            return f"unhealthy: {said}"
 
         async def settle() -> None:
             await trio.sleep(SETTLED_SECONDS)
-            self._complain(entry, sidecar.name, part.gate.error)
+            self._complain(entry, sidecar.name, local.gate.error)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(settle)
-            nursery.start_soon(look)
-            await self._executor.wait(state.id)
+            if entry.cause_of(state.id).fault or await self._executor.watch(local, find_fault):
+                nursery.start_soon(self._stop, sidecar, state)
+                await self._executor.wait(state.id)
             nursery.cancel_scope.cancel()
+
+
+def _checks_of(sidecar: Sidecar, local: LocalContainer) -> Checks:
+    if sidecar.is_awaited:  # an init container only has to end well
+        hooks_only = replace(sidecar.container, start_check=None, ready_check=None)
+        return Checks(health=None, template=hooks_only)
+    health = as_asked(local.config.healthcheck) if local.config is not None else None
+    return Checks(health=health, template=sidecar.container)
+
+
+async def _back_off(local: LocalContainer, restarts: int) -> None:
+    local.restart_in(SIDECAR_RESTARTS.delay_after(restarts))
+    await local.wait_for_restart()
 
 
 def _users_of(state: ContainerState) -> containers.Users:
@@ -394,11 +406,3 @@ def _sidecars_of(entry: LocalTask) -> tuple[Sidecar, ...]:
     task = entry.task or entry.gone
     assert task is not None, "an entry is made for a task"
     return task.template.sidecars
-
-
-def _is_started_again(task: TaskAssignment, sidecar: Sidecar, ended: Exit) -> bool:
-    if sidecar in task.template.awaited:
-        return False
-    if sidecar.restart is RestartCondition.ON_FAILURE:
-        return not ended.succeeded
-    return sidecar.restart is RestartCondition.ANY

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from dataclasses import field, replace
 
 import trio
@@ -11,31 +12,23 @@ from swarmlet.agent.images import UnpackedImage
 from swarmlet.agent.lifecycle import Exit, Phase, Progress
 from swarmlet.agent.readyports import ReadyPorts
 from swarmlet.cluster.session import TaskAssignment
-from swarmlet.engine.health.checker import Health, HealthLog, SavedHealth
-from swarmlet.engine.health.probes import Gate
-from swarmlet.engine.notes import NO_CAUSE, Cause
-from swarmlet.engine.records import ContainerConfig, Limits
+from swarmlet.engine.records import NO_CAUSE, Cause, ContainerConfig, Limits, MountPoint
+from swarmlet.engine.run import Run
 from swarmlet.model import Desired, End, Observation, TaskId, TaskState
 from swarmlet.runtime.state import ContainerState
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Notifier, wait_in_crowd
 
 
-@dataclass(slots=True)
-class LocalSidecar:
-    """A sidecar of a task's container, as far as this host has come with it."""
+@dataclass(slots=True, kw_only=True)
+class LocalContainer(Run):
+    """One of the containers that a task consists of: its main one, or a sidecar."""
 
-    container: str = ""
-    made: list[str] = field(default_factory=list)  # all its containers, oldest first
     config: ContainerConfig | None = None  # None: not made yet, or not known
-    health: HealthLog = field(default_factory=HealthLog)
-    gate: Gate = field(default_factory=Gate)
+    # A sidecar is started again by itself, the main container only with the whole task.
+    made: tuple[str, ...] = ()  # the ids of all its runs, oldest first
     restarts: int = 0
     partner: int = 0  # the process whose namespaces it has; 0: none
-    owes_hooks: bool = False  # what is to be run after its start has not ended
-    noted: tuple[str, SavedHealth] | None = (
-        None  # the last note for the next daemon, and whose it is
-    )
 
 
 @dataclass(slots=True)
@@ -51,8 +44,9 @@ class LocalTask:
     image: UnpackedImage | None = None
     refused: Limits | None = None  # limits that the kernel would not change to
     netns: str = ""
-    container: str = ""
-    config: ContainerConfig | None = None  # of its containers; None: not made yet, or not known
+    main: LocalContainer = field(default_factory=LocalContainer)
+    sidecars: dict[str, LocalContainer] = field(default_factory=dict)  # by name
+    cause_of: Callable[[str], Cause] = lambda _: NO_CAUSE  # why a container was ended, by its id
     message: str = "accepted"
     error: str = ""
     exit_code: int | None = None
@@ -60,19 +54,13 @@ class LocalTask:
     ends: tuple[End, ...] = ()  # of the containers before this one
     restarts_at: float = 0.0
     pid: int = 0
-    health: HealthLog = field(default_factory=HealthLog)
-    gate: Gate = field(default_factory=Gate)
     awaits: ReadyPorts | None = None  # not listened on yet, so no client is sent to it
     listens: int | None = None  # as in Observation
     held: float | None = None  # as in Observation
     ready_since: float | None = None  # by Trio's clock
     changed_at: float = 0.0
     stopping: bool = False
-    causes: dict[str, Cause] = field(default_factory=dict)  # by container
     is_told: bool = False  # to the managers
-    parts: dict[str, LocalSidecar] = field(default_factory=dict)  # its sidecars, by name
-    owes_hooks: bool = False  # as in Part
-    noted: tuple[str, SavedHealth] | None = None  # as in Part
     gone: TaskAssignment | None = None  # what *task* was before it left the assignment
     has_files: bool = False  # it has ended, and more than its log was kept
     data: frozenset[str] = frozenset()  # the node-local volumes that it writes to
@@ -83,10 +71,23 @@ class LocalTask:
         return f"task/{self.id}"
 
     @property
+    def container(self) -> str:
+        """The id of its main container; "" while there is none."""
+        return self.main.container
+
+    @property
+    def members(self) -> list[LocalContainer]:
+        return [self.main, *self.sidecars.values()]
+
+    @property
     def containers(self) -> list[str]:
-        """Its own, and the latest of each sidecar, as far as they are made."""
-        ids = self.container, *(part.container for part in self.parts.values())
-        return [id_ for id_ in ids if id_]
+        """The ids of the latest runs of its members, as far as they are made."""
+        return [one.container for one in self.members if one.container]
+
+    @property
+    def mounts(self) -> list[MountPoint]:
+        """Of its members, as far as they are made."""
+        return [point for one in self.members if one.config for point in one.config.mounts]
 
     @property
     def is_log_only(self) -> bool:
@@ -99,20 +100,15 @@ class LocalTask:
 
     @property
     def _is_open(self) -> bool:
-        owes_hooks = self.owes_hooks or any(part.owes_hooks for part in self.parts.values())
-        return self.awaits is None and not owes_hooks
+        return self.awaits is None and not any(one.owes_hooks for one in self.members)
 
     @property
     def _is_well(self) -> bool:
-        containers: list[LocalTask | LocalSidecar] = [self, *self.parts.values()]
         return (
             self.progress.phase is Phase.RUNNING
             and not self.stopping
             and all(
-                one.health.status in (Health.NONE, Health.HEALTHY)
-                and not one.gate.is_closed
-                and not self.cause_of(one.container).fault
-                for one in containers
+                one.is_passing and not self.cause_of(one.container).fault for one in self.members
             )
         )
 
@@ -123,12 +119,7 @@ class LocalTask:
             return False
         is_stopped = self.task is None or own.desired > Desired.RUNNING
         is_alive = self.progress.phase is not Phase.ENDED
-        return is_stopped and is_alive and not self._mounted.isdisjoint(other.data)
-
-    @property
-    def _mounted(self) -> set[str]:
-        configs = [self.config, *(part.config for part in self.parts.values())]
-        return {point.source for config in configs if config for point in config.mounts}
+        return is_stopped and is_alive and any(one.source in other.data for one in self.mounts)
 
     def is_news(self, task: TaskAssignment | None) -> bool:
         """Whether its loop has to look at *task*, which is to take the place of the one here.
@@ -145,9 +136,6 @@ class LocalTask:
         await self.bell.wait_beyond(rung)
         await wait_in_crowd()
 
-    def cause_of(self, container: str) -> Cause:
-        return self.causes.get(container, NO_CAUSE)
-
     def exit_of(self, state: ContainerState | None) -> Exit:
         """How one of its containers has ended; None: it has vanished."""
         if state is None or state.exit is None:
@@ -160,7 +148,7 @@ class LocalTask:
             at=exited.finished_at,
             lost=exited.lost or cause.with_host,
             unseen=exited.unseen,
-            by_hand=cause.by_hand,
+            by_user=cause.by_user,
             fault=cause.fault,
             with_host=cause.with_host,
         )

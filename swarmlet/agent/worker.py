@@ -22,7 +22,7 @@ from swarmlet.agent import taskconfig as containers
 from swarmlet.agent import taskvolumes
 from swarmlet.agent.exited import ExitedContainers, by_task, is_own_end, recall_failure
 from swarmlet.agent.factory import ContainerFactory
-from swarmlet.agent.images import Images
+from swarmlet.agent.images import Images, UnpackedImage
 from swarmlet.agent.lifecycle import (
     DRAIN_SECONDS,
     LINGER_SECONDS,
@@ -45,25 +45,23 @@ from swarmlet.agent.readiness import (
     count_ports,
     follow_readiness,
     note_readiness,
-    recall_checks,
     wait_delivered,
     wait_unused,
 )
 from swarmlet.agent.readyports import NOT_KNOWN
 from swarmlet.agent.sidecars import Sidecars
-from swarmlet.agent.task import LocalSidecar, LocalTask, newer
+from swarmlet.agent.task import LocalContainer, LocalTask, newer
 from swarmlet.agent.templates import Place
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ItemKey, Kind, ServiceView, TaskAssignment
 from swarmlet.engine.errors import LocalError, command_failure
 from swarmlet.engine.executor import Executor
 from swarmlet.engine.health.checker import HealthLog
-from swarmlet.engine.hooks import is_running, is_signalled, run_after_start
-from swarmlet.engine.notes import NO_CAUSE, WITH_HOST
 from swarmlet.engine.overrides import Overrides
+from swarmlet.engine.records import NO_CAUSE, WITH_HOST
+from swarmlet.engine.run import Checks
 from swarmlet.engine.spec import limits_of
 from swarmlet.engine.taskids import attempt_of, container_id, sidecar_of
-from swarmlet.engine.volumes.store import Volumes
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.errors import ImageError
 from swarmlet.model import (
@@ -76,7 +74,7 @@ from swarmlet.model import (
 from swarmlet.network.controller import HostNetwork, NetworkFailed
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
-from swarmlet.runtime.supervisor import HANGS_AFTER, Supervisor
+from swarmlet.runtime.supervisor import HANGS_AFTER
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import UnusableTemplate
@@ -91,9 +89,8 @@ logger = logging.getLogger(__name__)
 class Adoption:
     """*why* puts a failure into words, *note_exit* notes that a task's container has ended."""
 
-    supervisor: Supervisor
+    executor: Executor
     network: HostNetwork
-    volumes: Volumes
     factory: ContainerFactory
     exited: ExitedContainers
     sidecars: Sidecars
@@ -102,10 +99,10 @@ class Adoption:
 
     async def run(self, assignment: Assignment, entries: dict[TaskId, LocalTask]) -> None:
         """Add each assigned task that has containers to *entries*; remove those of other tasks."""
-        for task_id, states in by_task(self.supervisor.containers.values()).items():
+        for task_id, states in by_task(self.executor.supervisor.containers.values()).items():
             try:
                 task = assignment.find(Kind.TASK, task_id, TaskAssignment)
-                entry = LocalTask(task_id, task, changed_at=time.time())
+                entry = _new_task(self.executor, task_id, task)
                 if task is not None:
                     await self._find_again(entry, task, states)
                     entries[entry.id] = entry
@@ -117,18 +114,17 @@ class Adoption:
             for state in states:
                 await self.exited.remove(state.id)
             if assignment.find(Kind.TASK, task_id, TaskAssignment) is None:
-                await taskvolumes.clear_volumes(self.volumes, task_id)
+                await taskvolumes.clear_volumes(self.executor.volumes, task_id)
 
     async def _find_again(
         self, entry: LocalTask, task: TaskAssignment, states: list[ContainerState]
     ) -> None:
         """Fill *entry* in by its containers, which are sorted by attempt."""
         for state in sorted(states, key=lambda state: state.created_at):
-            self.exited.recall_cause(entry, state.id)
             if name := sidecar_of(state.id):
-                part = entry.parts.setdefault(name, LocalSidecar())
-                part.made.append(state.id)
-                recall_checks(self.supervisor, part, state)
+                sidecar = entry.sidecars.setdefault(name, LocalContainer())
+                sidecar.made += (state.id,)
+                self.executor.adopt(sidecar, state)
         own = [state for state in states if not sidecar_of(state.id)]
         running = [state for state in states if state.status.running]
         if own and _is_lost_unstarted(entry, own[-1]):
@@ -148,7 +144,7 @@ class Adoption:
         if failed is not None and not entry.exit_of(failed).lost:
             entry.reached = TaskState.STARTING
             # It is gone, but names the attempt's end.
-            entry.container = container_id(entry.id, attempt)
+            entry.main.container = container_id(entry.id, attempt)
             await self.note_exit(entry, failed.id)
         elif not running:
             await self.sidecars.clear(entry)  # after a reboot all begin again
@@ -166,7 +162,7 @@ class Adoption:
             others_began=self.sidecars.have_begun(entry, attempt),
             others_go_on=self.sidecars.go_on(entry, task, state.id),
         )
-        entry.container, entry.config = state.id, self.factory.recall(task, state)
+        entry.main.container, entry.main.config = state.id, self.factory.recall(task, state)
         if phase is Phase.NEW or any(end.container == state.id for end in entry.ends):
             await self._begin_again(entry, state)
             return
@@ -177,7 +173,7 @@ class Adoption:
             entry.stopping = is_to_stop
             self._run_on(entry, task, state)
         elif phase is Phase.EXITED:
-            entry.stopping = is_to_stop and is_signalled(self.supervisor, last.id)
+            entry.stopping = is_to_stop and self.executor.is_signalled(last.id)
             await self.note_exit(entry, last.id)
             entry.changed_at = entry.exit_of(last).at
         else:
@@ -187,7 +183,7 @@ class Adoption:
         logger.info("container adopted id=%s status=%s", state.id, state.status.value)
 
     def _run_on(self, entry: LocalTask, task: TaskAssignment, state: ContainerState) -> None:
-        found = recall_checks(self.supervisor, entry, state)
+        found = self.executor.adopt(entry.main, state)
         self.sidecars.expect(entry, task)
         entry.awaits = NOT_KNOWN if found.is_opening else None
         entry.reached = TaskState.STARTING if found.is_starting else TaskState.RUNNING
@@ -201,7 +197,9 @@ class Adoption:
             entry.log_tail = await self.exited.tail(state.id)
             await self.exited.retire(entry, entry.exit_of(state))
             entry.log_tail = ()
-            if entry.parts:  # once they are cleared away, only this tells that the attempt is over
+            if (
+                entry.sidecars
+            ):  # once they are cleared away, only this tells that the attempt is over
                 await self.exited.note_ends(entry, state.id)
         entry.progress = Progress(attempt=attempt_of(state.id) + 1)
 
@@ -213,6 +211,13 @@ class Adoption:
         is_over = entry.progress.phase is Phase.EXITED and task.desired > Desired.RUNNING
         if not is_over or Path(entry.netns).exists():
             self.network.adopt([entry.id])
+
+
+def _new_task(
+    executor: Executor, id_: TaskId, task: TaskAssignment | None, held: float | None = None
+) -> LocalTask:
+    cause_of = executor.records.cause_of
+    return LocalTask(id_, task, cause_of=cause_of, held=held, changed_at=time.time())
 
 
 def _how_far(
@@ -342,7 +347,6 @@ class TaskStopper:
     executor: Executor
     sidecars: Sidecars
     stop_queue: StopQueue
-    exited: ExitedContainers
     tell: Callable[[LocalTask], None]
 
     async def drain(
@@ -354,7 +358,7 @@ class TaskStopper:
         was_ready: bool,
     ) -> None:
         """Return when the task may be given its signal, or at once if it has had that."""
-        if not is_signalled(self.executor.supervisor, entry.container):
+        if not self.executor.is_signalled(entry.container):
             container = self.executor.supervisor.state_of(entry.container)
             pids = partial(self._pids_of, entry)
             await let_clients_leave(task, service, container, was_ready=was_ready, pids=pids)
@@ -388,7 +392,7 @@ class TaskStopper:
         was_ready, entry.stopping = entry.ready, True
         entry.error = "its host shuts down"
         self.tell(entry)
-        if is_running(self.executor.supervisor, entry.container):
+        if self.executor.is_running(entry.container):
             with trio.move_on_after(HALT_DRAIN_MAX):
                 if was_ready and task.endpoints:
                     # No leader says when all nodes have followed: it has not stopped this task.
@@ -396,8 +400,8 @@ class TaskStopper:
                 await self.drain(entry, task, service, was_ready=False)
         for state in filter(None, map(self.executor.supervisor.state_of, entry.containers)):
             if state.status.alive and entry.cause_of(state.id) == NO_CAUSE:
-                await self.exited.note_cause(entry, state.id, WITH_HOST)
-        if is_running(self.executor.supervisor, entry.container):
+                await self.executor.records.store(state.id, cause=WITH_HOST)
+        if self.executor.is_running(entry.container):
             await self.stop(entry, task)
         await self.sidecars.end(entry)
 
@@ -421,33 +425,30 @@ class TaskWatcher:
     reach: Callable[[LocalTask, TaskState, str], None]
     counting: trio.Lock = field(default_factory=trio.Lock)
 
-    async def run(self, entry: LocalTask, task: TaskAssignment, rung: int) -> str:
-        """Return why the task is unhealthy; "" when it has ended or its bell is beyond *rung*."""
-        reason, checking = "", trio.CancelScope()
+    async def run(self, entry: LocalTask, task: TaskAssignment, rung: int) -> None:
+        """Return when the task has ended or has a fault, or its bell is beyond *rung*."""
+
+        async def find_fault() -> str:
+            said = await self._keep_checking(entry, task) or "its check failed"
+            if entry.task is None or entry.task.desired > Desired.RUNNING:
+                await trio.sleep_forever()  # its bell has rung, and it is stopped without blame
+            return f"unhealthy container ({said})"
 
         async def follow() -> None:
+            fault = ""
             try:
-                await self.executor.wait(entry.container)
-            except NoSuchContainer:
+                fault = await self.executor.watch(entry.main, find_fault)
+            except* NoSuchContainer:
                 logger.warning("container vanished id=%s", entry.container)
-            checking.cancel()
-            if self.sidecars.go_on(entry, task, entry.container):
+            if not fault and self.sidecars.go_on(entry, task, entry.container):
                 await trio.sleep_forever()  # one may be in the middle of its start or its hook
-
-        async def check() -> None:
-            nonlocal reason
-            with checking:
-                reason = await self._keep_checking(entry, task) or "its check failed"
-                return
-            await trio.sleep_forever()
 
         waits: list[Callable[[], Awaitable[object]]] = [partial(entry.wait_news, rung)]
         if not self.sidecars.go_on(entry, task, entry.container):
-            waits += [follow, check]
+            waits.append(follow)
         if task.template.sidecars:
             waits.append(partial(self.sidecars.keep, entry, task))
         await wait_any(waits)
-        return reason
 
     async def _keep_checking(self, entry: LocalTask, task: TaskAssignment) -> str:
         while True:
@@ -462,18 +463,22 @@ class TaskWatcher:
     async def _check(self, entry: LocalTask, task: TaskAssignment) -> str:
         image = entry.image or await self.factory.recall_image(task)
         entry.image = image if image.digest else None
-        own, reach = task.template.container, partial(self.reach, entry)
-        health = containers.healthcheck_of(own, image.config)
+        checks, reach = _checks_of(task, image), partial(self.reach, entry)
         ready_ports = self.factory.ready_ports_of(task, image)
         if entry.awaits is NOT_KNOWN and ready_ports is not None:
             entry.awaits = ready_ports
         async with trio.open_nursery() as nursery:
-            if health is None and ready_ports is not None and not ready_ports.awaited:
-                count = partial(count_ports, self.executor.supervisor, entry, self.tell)
+            if checks.health is None and ready_ports is not None and not ready_ports.awaited:
+                count = partial(count_ports, self.executor, entry, self.tell)
                 nursery.start_soon(count, self.counting, ready_ports.usual)
-            reason = await follow_readiness(self.executor.supervisor, entry, own, health, reach)
+            reason = await follow_readiness(self.executor, entry, checks, reach)
             nursery.cancel_scope.cancel()
         return reason
+
+
+def _checks_of(task: TaskAssignment, image: UnpackedImage) -> Checks:
+    main = task.template.container
+    return Checks(health=containers.healthcheck_of(main, image.config), template=main)
 
 
 #: Seconds until a task whose container could not be made, for a reason of this host, is tried
@@ -514,8 +519,7 @@ class Worker:
         self._connected, self._wait_connected = connected, wait_connected
         self._report = report
         self._boundary = boundary
-        is_removed = overrides.is_removed if overrides else lambda _: False
-        self._exited = ExitedContainers(executor, self._why, is_removed)
+        self._exited = ExitedContainers(executor, self._why)
         self._factory = ContainerFactory(executor, images, place, network, lambda: self._assignment)
         self._sidecars = Sidecars(
             executor, self._factory, self._exited, boundary, why=self._why, tell=self._tell
@@ -537,7 +541,6 @@ class Worker:
             executor=executor,
             sidecars=self._sidecars,
             stop_queue=self._stop_queue,
-            exited=self._exited,
             tell=self._tell,
         )
         self._assignment = Assignment()
@@ -558,9 +561,8 @@ class Worker:
         """Take over the containers that outlived the daemon. Before the network's first pass."""
         self._assignment = assignment
         adoption = Adoption(
-            supervisor=self._supervisor,
+            executor=self._executor,
             network=self._network,
-            volumes=self._volumes,
             factory=self._factory,
             exited=self._exited,
             sidecars=self._sidecars,
@@ -614,7 +616,7 @@ class Worker:
         entry = self._entries.get(id_)
         if entry is None:
             assert self._nursery is not None
-            entry = self._entries[id_] = LocalTask(id_, task, held=0.0, changed_at=time.time())
+            entry = self._entries[id_] = _new_task(self._executor, id_, task, held=0.0)
             self._nursery.start_soon(self._run_task, entry)
         elif entry.task is not task and entry.task != task:  # most are the same object
             is_news = entry.is_news(task)
@@ -671,7 +673,7 @@ class Worker:
         await self._factory.claim_volumes(entry)
         if not entry.is_told:
             self._tell(entry)
-        if entry.progress.phase is Phase.EXITED and entry.parts:
+        if entry.progress.phase is Phase.EXITED and entry.sidecars:
             await self._sidecars.end(entry)
         rung, task = entry.bell.rung, entry.task
         if task is None:
@@ -722,15 +724,13 @@ class Worker:
             await self._stopping.stop(entry, task)
             await self._note_exit(entry, entry.container)
             return
-        if entry.owes_hooks and is_running(self._supervisor, entry.container):
+        if entry.main.owes_hooks and self._executor.is_running(entry.container):
             await self._interruptible(entry, lambda: self._after_start(entry, task))
             return
         await self._update_limits(entry, task)
-        unhealthy = await self._watching.run(entry, task, rung)
-        if unhealthy and entry.task is not None and entry.task.desired <= Desired.RUNNING:
-            await self._exited.blame(entry, entry.container, f"unhealthy container ({unhealthy})")
-            logger.info("container unhealthy id=%s check=%r", entry.container, unhealthy)
-            return
+        await self._watching.run(entry, task, rung)
+        if entry.cause_of(entry.container).fault:
+            return  # the next look stops it
         state = self._supervisor.state_of(entry.container)
         has_ended = state is None or state.status is Status.EXITED
         if has_ended and not self._sidecars.go_on(entry, task, entry.container):
@@ -775,7 +775,7 @@ class Worker:
             case Finish(state, error):
                 await self._finish(entry, state, error)
 
-    async def _interruptible(self, entry: LocalTask, work: Callable[[], Awaitable[None]]) -> bool:
+    async def _interruptible(self, entry: LocalTask, work: Work) -> bool:
         """Do *work*; False if the task was to stop before it was done."""
         if self._halted is not None:
             return False
@@ -821,8 +821,8 @@ class Worker:
                 tell = partial(self._reach, entry, TaskState.PREPARING)
                 await taskvolumes.wait_for_mounts(task, self._volumes, tell)
             host = await self._factory.host_of(task, entry.netns)
-            entry.config = await self._factory.make(container, task, image, host)
-            entry.container = container
+            entry.main.config = await self._factory.make(container, task, image, host)
+            entry.main.container = container
 
         await self._interruptible(entry, partial(self._factory.in_turn, task, make))
         if entry.container != container:
@@ -869,10 +869,9 @@ class Worker:
     async def _start(self, entry: LocalTask, task: TaskAssignment) -> None:
         entry.image = entry.image or await self._factory.image_of(task, lambda _: None)
         await self._factory.announce(task, entry.image)
-        checked = containers.healthcheck_of(task.template.container, entry.image.config)
         ready_ports = self._factory.ready_ports_of(task, entry.image)
-        reached = await_readiness(entry, task.template.container, checked, ready_ports)
-        note_readiness(self._supervisor, entry, reached)
+        reached = await_readiness(entry, _checks_of(task, entry.image), ready_ports)
+        note_readiness(self._executor, entry, reached)
         entry.pid = (await self._executor.start(entry.container)).pid
         entry.error, entry.exit_code, entry.log_tail = "", None, ()
         entry.progress = replace(entry.progress, phase=Phase.RUNNING)
@@ -880,11 +879,8 @@ class Worker:
 
     async def _after_start(self, entry: LocalTask, task: TaskAssignment) -> None:
         """Run what the service wants run; if that fails, so does the container."""
-        hooks = task.template.container.post_start
-        if fault := await run_after_start(self._supervisor, entry.container, hooks):
-            await self._exited.blame(entry, entry.container, fault)
-        if is_running(self._supervisor, entry.container):  # else it would count as ready
-            entry.owes_hooks = False
+        await self._executor.run_post_start(entry.main, task.template.container.post_start)
+        if not entry.main.owes_hooks:
             self._tell(entry)
 
     async def _stop(self, entry: LocalTask, task: TaskAssignment) -> None:
@@ -905,14 +901,13 @@ class Worker:
             return
         entry.restarts_at = at
         self._tell(entry)
-        with trio.CancelScope() as entry.interrupt:
-            await trio.sleep(max(0.0, at - time.time()))
-        cancelled = entry.interrupt.cancelled_caught
-        entry.interrupt, entry.restarts_at = None, 0.0
-        if cancelled:
+        entry.main.restart_in(at - time.time())
+        is_due = await self._interruptible(entry, entry.main.wait_for_restart)
+        entry.restarts_at = 0.0
+        if not is_due:
             return
         entry.progress = restarted(entry.progress, attempt, time.time())
-        entry.health = HealthLog()
+        entry.main.health = HealthLog()
         logger.info("task started again id=%s attempt=%d", entry.id, attempt)
 
     async def _finish(self, entry: LocalTask, state: TaskState, error: str) -> None:
@@ -951,8 +946,8 @@ class Worker:
 
     async def _note_exit(self, entry: LocalTask, container: str) -> None:
         """The container ended under this daemon, which alone knows whether a user did that."""
-        if (cause := entry.cause_of(container)).by_hand:
-            await self._exited.note_cause(entry, container, cause)
+        if entry.cause_of(container).by_user:
+            await self._executor.records.store(container)
         await self._take_exit(entry, container)
 
     async def _take_exit(self, entry: LocalTask, container: str) -> None:
@@ -1007,7 +1002,7 @@ class Worker:
         if entry.progress.phase is Phase.RUNNING and task is not None:
             await trio.sleep(DRAIN_SECONDS)
             if self._is_leaving:  # if the daemon ends now, the next one has the task still
-                await self._exited.blame(entry, entry.container, "its node began to leave")
+                await self._executor.blame(entry.container, "its node began to leave")
             try:
                 await self._stopping.stop(entry, task)
             except* Exception as failures:
@@ -1018,7 +1013,7 @@ class Worker:
         if entry.container:
             remove = partial(self._executor.remove, entry.container)
             await self._stop_queue.tidy("", remove)
-            entry.container = ""
+            entry.main.container = ""
         for end in entry.ends:
             await self._exited.remove(end.container)
         self._network.detach(entry.id)
@@ -1041,5 +1036,5 @@ class Worker:
         entry.is_told = True
         seen = entry.observation(trio.current_time())
         if entry.progress.phase is Phase.RUNNING and not entry.stopping:
-            note_readiness(self._supervisor, entry)
+            note_readiness(self._executor, entry)
         self._report(entry.id, seen)

@@ -152,7 +152,6 @@ class Daemon:
             swarm=SwarmNetworks(lambda: self._respond, lambda: self.node is not None),
             controller=TaskController(
                 describe=self.task_container,
-                note_end_by_hand=self.note_end_by_hand,
                 is_in_swarm=lambda: self.status.in_swarm,
             ),
             pools=pools_of(settings.address_pools),
@@ -250,11 +249,11 @@ class Daemon:
             # Those of a node that is locked, and those that were made and never started.
             left = self.supervisor.containers.values()
             of_tasks = (one for one in left if one.id not in self.engine.table)
-            await hostshutdown.stop_each(self.supervisor, of_tasks)
+            await hostshutdown.stop_each(self.engine.executor, of_tasks)
 
         self.network.surroundings.note_shutdown()
         with self.boundary.contained("shutdown"):
-            await hostshutdown.stop_all(self.supervisor, stop_standalone, stop_tasks)
+            await hostshutdown.stop_all(self.engine.executor, stop_standalone, stop_tasks)
             if self.node is not None:
                 await hostshutdown.hand_over(self.node)
 
@@ -376,10 +375,6 @@ class Daemon:
 
     def task_container(self, container: str) -> TaskDetails | None:
         return self.node.agent.describe(container) if self.node is not None else None
-
-    def note_end_by_hand(self, container: str) -> None:
-        if self.node is not None:
-            self.node.agent.note_end_by_hand(container)
 
     @property
     def gossip_state(self) -> GossipState:

@@ -15,10 +15,10 @@ import trio
 
 from swarmlet.engine.container import Container
 from swarmlet.engine.engine import Engine
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.lifecycle import Stage
-from swarmlet.engine.notes import WITH_HOST, leave_cause, read_cause
+from swarmlet.engine.records import NO_CAUSE, WITH_HOST
 from swarmlet.runtime.state import ContainerState
-from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.waiting import leaf_of
 
 if TYPE_CHECKING:
@@ -47,14 +47,14 @@ async def is_systemd_stopping() -> bool:
     return False
 
 
-async def stop_all(supervisor: Supervisor, *owners: Callable[[], Awaitable[None]]) -> None:
+async def stop_all(executor: Executor, *owners: Callable[[], Awaitable[None]]) -> None:
     """Let the *owners* of containers stop theirs, side by side, and then end what is left."""
     with trio.move_on_after(SECONDS_MAX):
         with trio.move_on_after(ORDERLY_SECONDS):
             async with trio.open_nursery() as nursery:
                 for owner in owners:
                     nursery.start_soon(owner)
-        await stop_each(supervisor, supervisor.containers.values(), LAST_GRACE)
+        await stop_each(executor, executor.supervisor.containers.values(), LAST_GRACE)
 
 
 async def stop_standalone(engine: Engine) -> None:
@@ -64,7 +64,7 @@ async def stop_standalone(engine: Engine) -> None:
         with container.stopping():
             await container.wait_until(lambda: container.stage is not Stage.STARTING)
         if container.runs:
-            await _stop(engine.supervisor, container.id, None)
+            await _stop(engine.executor, container.id, None)
         await container.wait_until(
             lambda: container.runs or container.stage not in (Stage.RUNNING, Stage.REMOVING)
         )
@@ -86,19 +86,19 @@ async def hand_over(node: Node) -> None:
 
 
 async def stop_each(
-    supervisor: Supervisor, containers: Iterable[ContainerState], grace: float | None = None
+    executor: Executor, containers: Iterable[ContainerState], grace: float | None = None
 ) -> None:
     """Stop those that have a process, each with its own signal, and by default its own grace."""
     async with trio.open_nursery() as nursery:
         for state in containers:
             if state.status.alive:
-                nursery.start_soon(_stop, supervisor, state.id, grace)
+                nursery.start_soon(_stop, executor, state.id, grace)
 
 
-async def _stop(supervisor: Supervisor, container: str, grace: float | None) -> None:
-    if read_cause(supervisor, container) is None:
-        await leave_cause(supervisor, container, WITH_HOST)
+async def _stop(executor: Executor, container: str, grace: float | None) -> None:
+    if executor.records.cause_of(container) == NO_CAUSE:
+        await executor.records.store(container, cause=WITH_HOST)
     try:
-        await supervisor.stop(container, grace=grace)
+        await executor.stop(container, grace=grace)
     except* Exception as failures:  # the others are stopped all the same
         logger.warning("container not stopped id=%s reason=%s", container, leaf_of(failures))

@@ -5,7 +5,8 @@ swarmlet/agent. It imports nothing of the swarm: what it must know of the assign
 values from network/assigned.py.
 
     engine.py      Docker's verbs, for any container; state.py has what they work on
-    executor.py    creates, starts, stops, updates and removes a run, whoever owns the container
+    executor.py    the life cycle of a run (run.py), whoever owns the container: start, hooks,
+                   checks, exit or fault, stop
     records.py     the record of a container, with its owner: a user, a build or a task
     spec.py        from a record to the runtime's spec, with devices.py, hostfiles.py, logoptions.py
     health/        health checks and probes; hooks.py has the post-start and pre-stop commands
@@ -33,8 +34,9 @@ Below the state directory:
     volumes/<name>/_data            a volume; one with options is mounted there while it is in use
     volumes/<name>/volume           when it was created, its labels and options
 
-The record of a task's container is not stored, because the journal has all that it is made of. What
-cannot be derived, such as why a container was ended, is left in a note beside its log (notes.py).
+Each run has the record once more, unsynced, with only what is observed of that run: its health, and
+why it was ended (runrecords.py). Of a task's container nothing else is stored, because the journal
+has all that it is made of.
 
 What always holds
     - What a user asked for is on the disk before it is done, unless it ends with the host. What is

@@ -13,6 +13,7 @@ from swarmlet.engine.errors import Conflict, NoSuch
 from swarmlet.engine.health.checker import HealthLog
 from swarmlet.engine.lifecycle import FOLLOWING, Stage, Streak
 from swarmlet.engine.records import ContainerRecord, PublishedPort
+from swarmlet.engine.run import Run
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import File
 from swarmlet.runtime.state import ContainerState
@@ -93,7 +94,6 @@ class Container:
     bell: Notifier = field(default_factory=Notifier)  # rung at each change
     streak: Streak = field(default_factory=Streak)
     kill_at: float = float("inf")  # when the grace of a stop runs out
-    restart_at: float = 0.0  # while it waits; by Trio's clock, which is never set
     stays_until: float = 0.0  # before that its end is noted only for a call that changes it
     is_up: bool = False  # its network is made: for itself, or for another one that shares it
     #: Of a run that only a boot or a restart has cut off. The next has them ahead of the mesh.
@@ -104,7 +104,7 @@ class Container:
     error: str = ""
     fault: str = ""  # what went wrong here while it was handled, or why it is held back
     damage: str = ""  # why its record cannot be read: *record* stands in, and is never stored
-    health: HealthLog = field(default_factory=HealthLog)
+    run: Run = field(init=False)
     attachers: list[Attacher] = field(default_factory=list)
     #: Secrets of a build's step, as files and as variables: in memory alone.
     files: tuple[File, ...] = ()
@@ -118,6 +118,9 @@ class Container:
     _restarters: int = 0
     _returners: int = 0
     _held_up: int = 0
+
+    def __post_init__(self) -> None:
+        self.run = Run(container=self.record.id)
 
     @property
     def id(self) -> str:
@@ -136,6 +139,10 @@ class Container:
     def state(self) -> ContainerState | None:
         """What the supervisor knows of the present or the last run."""
         return self.find_state(self.record.id)
+
+    @property
+    def health(self) -> HealthLog:
+        return self.run.health
 
     @property
     def runs(self) -> bool:

@@ -1,4 +1,12 @@
-"""The executor creates, starts, stops, updates and removes the runs of all containers of a host.
+"""The executor takes every container of a host through its life cycle, whoever owns it.
+
+    create, start      the process; Run.begin() says what it has to pass
+    run_post_start     its hooks
+    check              its probes and its health check
+    watch              waits for its exit, or records the fault that the checks find
+    stop               with or without its pre-stop hooks
+    remove             Run.wait_for_restart() is the pause before the next run
+    adopt              takes over a run from an earlier daemon, by its record (runrecords.py)
 
 It is the mechanism, and has no policy: when a container starts again is decided by monitor.py for
 those of `run`, builds and pods, and by the task controller for tasks and their sidecars.
@@ -6,15 +14,21 @@ those of `run`, builds and pods, and by the task controller for tasks and their 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
+from dataclasses import replace
 from functools import partial
 
 import trio
 
 from swarmlet.engine.devices import HostDevices, device_paths, io_limits, resolve_devices
-from swarmlet.engine.hooks import stop_gracefully
-from swarmlet.engine.records import ContainerConfig, Limits, Owner
+from swarmlet.engine.health.checker import Tell, follow_health
+from swarmlet.engine.health.probes import Probes
+from swarmlet.engine.hooks import run_after_start, stop_gracefully
+from swarmlet.engine.records import Cause, ContainerConfig, Health, Limits, Owner, SavedHealth
+from swarmlet.engine.run import Checks, Run
+from swarmlet.engine.runrecords import RunRecords
 from swarmlet.engine.spec import resources_of
 from swarmlet.engine.taskids import DEVICES
 from swarmlet.engine.volumes.anonymous import image_volumes_of, remove_unused
@@ -25,6 +39,8 @@ from swarmlet.runtime.spec import ContainerSpec
 from swarmlet.runtime.state import ContainerState, ExitStatus
 from swarmlet.runtime.supervisor import Supervisor
 
+logger = logging.getLogger(__name__)
+
 
 class Executor:
     """One for each host. Every step raises RuntimeFailure if the runtime refuses it."""
@@ -32,6 +48,7 @@ class Executor:
     def __init__(self, supervisor: Supervisor, volumes: Volumes) -> None:
         self.supervisor = supervisor
         self.volumes = volumes
+        self.records = RunRecords(supervisor)
         self._choosing = trio.Lock()
         #: The devices of containers that the runtime does not know yet.
         self._chosen: dict[str, tuple[str, ...]] = {}
@@ -80,12 +97,111 @@ class Executor:
         """Create its process, which waits for start(). Raises UnusableTemplate besides."""
         spec = await with_local_paths(spec, self.supervisor.run_dir)
         await self.supervisor.create(id_, spec, secret_texts=secret_texts or {})
+        self.records.begin(id_)
 
     async def start(self, id_: str) -> ContainerState:
         await self.supervisor.start(id_)
         state = self.supervisor.state_of(id_)
         assert state is not None, "only its owner removes a container that is starting"
         return state
+
+    def is_running(self, id_: str) -> bool:
+        state = self.supervisor.state_of(id_)
+        return state is not None and state.status.running
+
+    async def run_post_start(self, run: Run, hooks: Iterable[Hook]) -> str:
+        """Run its post-start *hooks*. If one fails, record that fault and return it."""
+        if fault := await run_after_start(self.supervisor, run.container, hooks):
+            await self.blame(run.container, fault)
+        if self.is_running(run.container):  # else it would count as ready
+            run.owes_hooks = False
+        return fault
+
+    async def check(
+        self,
+        run: Run,
+        checks: Checks,
+        *,
+        health_changed: Callable[[Health], None],
+        gate_changed: Callable[[], None] = lambda: None,
+        publish: Tell | None = None,
+        without_health_check: Callable[[], Awaitable[None]] | None = None,
+    ) -> str:
+        """Keep the gate and the health of *run* up to date; return what a fatal check has said.
+
+        *publish* gets the events, which by default go with the runtime's. *without_health_check* is
+        awaited in the place of a health check that the container does not have.
+        """
+        state = self.supervisor.state_of(run.container)
+        if state is None:  # it has just been removed, as whoever waits for its exit will learn
+            await trio.sleep_forever()
+
+        async def until_unhealthy() -> str:
+            if checks.health is not None:
+                return await follow_health(
+                    self.supervisor,
+                    state,
+                    checks.health,
+                    run.health,
+                    publish=publish or partial(self.supervisor.tell, state.id),
+                    changed=health_changed,
+                    until_unhealthy=checks.is_fatal,
+                )
+            if without_health_check is not None:
+                await without_health_check()
+            if run.health.status is not Health.NONE:  # an earlier daemon had one from the image
+                run.health.status = Health.NONE
+                health_changed(Health.NONE)
+            await trio.sleep_forever()
+
+        probes = Probes(self.supervisor, state, run.gate, gate_changed)
+        return await probes.follow(checks.template, until_unhealthy)
+
+    async def watch(self, run: Run, find_fault: Callable[[], Awaitable[str]]) -> str:
+        """Return "" when the container has exited, or record and return a fault that comes first.
+
+        The owner then stops it, in the order that its other containers need.
+        """
+        fault, id_ = "", run.container
+
+        async def record_fault() -> None:
+            nonlocal fault
+            fault = await find_fault()
+            logger.info("container unhealthy id=%s reason=%r", id_, fault)
+            await self.blame(id_, fault)
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(record_fault)
+            await self.wait(id_)
+            nursery.cancel_scope.cancel()
+        return fault
+
+    async def blame(self, id_: str, fault: str) -> None:
+        """Record that it is ended for a *fault*: then it has failed, whatever its exit code."""
+        await self.records.store(id_, cause=Cause(fault=fault))
+
+    def save(self, run: Run, saved: SavedHealth | None = None) -> None:
+        """Leave for the next daemon what the checks have found, or *saved* in its place."""
+        saved = saved or run.saved
+        if saved.ready_since is not None and (state := self.supervisor.state_of(run.container)):
+            # It is converted once, because the difference of two clocks is never quite the same.
+            age = self.records.of(state.id).checks.ready_since
+            age = saved.ready_since - _started_at(state) if age is None else age
+            saved = replace(saved, ready_since=age)
+        self.records.note(run.container, checks=saved)
+
+    def adopt(self, run: Run, state: ContainerState) -> SavedHealth:
+        """Give *run* what an earlier daemon has saved of the container of *state*; return that."""
+        saved = self.records.of(state.id).checks if state.status.running else SavedHealth()
+        if saved.ready_since is not None:
+            saved = replace(saved, ready_since=saved.ready_since + _started_at(state))
+        run.resume(saved)
+        return saved
+
+    def is_signalled(self, id_: str) -> bool:
+        """Whether a daemon has been waiting for it to heed its stop signal."""
+        return self.records.of(id_).grace_ends is not None
 
     async def wait(self, id_: str) -> ExitStatus:
         return await self.supervisor.wait(id_)
@@ -96,7 +212,7 @@ class Executor:
 
     async def stop_after_hooks(self, id_: str, hooks: Iterable[Hook], grace: float) -> None:
         """Run its pre-stop *hooks* and stop it, within one *grace* that outlasts the daemon."""
-        await stop_gracefully(self.supervisor, id_, hooks, grace)
+        await stop_gracefully(self.supervisor, self.records, id_, hooks, grace)
 
     async def update(self, id_: str, limits: Limits, *, keeps_io: bool = False) -> None:
         """Apply *limits* if it has a process. Raises LocalError if a disk that they name is gone.
@@ -115,8 +231,14 @@ class Executor:
         """Remove its run with its log, and the volumes that an image gave to this run alone."""
         state = self.supervisor.state_of(id_)
         await self.supervisor.remove(id_, force=True)
+        self.records.forget(id_)
         if state is not None:
             await remove_unused(self.volumes, image_volumes_of(state))
+
+
+def _started_at(state: ContainerState) -> float:
+    """By Trio's clock."""
+    return trio.current_time() - state.seconds_up
 
 
 def _devices_of(state: ContainerState) -> list[str]:

@@ -14,7 +14,7 @@ import trio
 from swarmlet.engine.health.checker import is_ending, reason_of, run_inside
 from swarmlet.engine.health.config import address_of
 from swarmlet.engine.health.urls import call_url
-from swarmlet.engine.notes import Note
+from swarmlet.engine.runrecords import RunRecords
 from swarmlet.engine.spec import merge_env
 from swarmlet.model import Hook
 from swarmlet.runtime import spec as runtime
@@ -22,7 +22,6 @@ from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.numerals import is_number
-from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import UnusableTemplate
 from swarmlet.util.waiting import wait_any
 
@@ -32,16 +31,8 @@ logger = logging.getLogger(__name__)
 START_SECONDS = 300.0
 #: A container is given so long in any case to heed its stop signal.
 STOP_SECONDS_MIN = 1.0
-#: A container that outlasts its stop signal by so many seconds gets a note. Most do not.
+#: The stop signal is recorded if a container outlasts it by so many seconds. Most do not.
 NOTE_AFTER = 0.25
-
-
-@dataclass(frozen=True, slots=True)
-class Signalled:
-    grace_ends: float  # when the container has been up for so many seconds
-
-
-SIGNALLED = Note("signalled", Signalled, outlives_boot=False)
 
 
 async def run_hooks(
@@ -111,7 +102,7 @@ async def run_after_start(supervisor: Supervisor, container: str, hooks: Iterabl
 
 
 async def stop_gracefully(
-    supervisor: Supervisor, container: str, hooks: Iterable[Hook], grace: float
+    supervisor: Supervisor, records: RunRecords, container: str, hooks: Iterable[Hook], grace: float
 ) -> None:
     """Run what is to be run before the stop signal, within the *grace* of both.
 
@@ -119,8 +110,8 @@ async def stop_gracefully(
     programs take a second signal as the order to drop their work.
     """
     state = supervisor.state_of(container)
-    if state is not None and (signalled := SIGNALLED.read(supervisor, container)):
-        with trio.move_on_after(max(0.0, signalled.grace_ends - state.seconds_up)):
+    if state is not None and (grace_ends := records.of(container).grace_ends) is not None:
+        with trio.move_on_after(max(0.0, grace_ends - state.seconds_up)):
             await supervisor.wait(container)
         await supervisor.stop(container, grace=0)
         return
@@ -135,17 +126,7 @@ async def stop_gracefully(
     async def note_signal() -> None:
         await trio.sleep(NOTE_AFTER)
         if state is not None:
-            SIGNALLED.leave(supervisor, container, Signalled(state.seconds_up + left - NOTE_AFTER))
+            records.note(container, grace_ends=state.seconds_up + left - NOTE_AFTER)
         await trio.sleep_forever()
 
     await wait_any([partial(supervisor.stop, container, grace=left), note_signal])
-
-
-def is_running(supervisor: Supervisor, container: str) -> bool:
-    state = supervisor.state_of(container)
-    return state is not None and state.status.running
-
-
-def is_signalled(supervisor: Supervisor, container: str) -> bool:
-    """Whether a daemon has been waiting for *container* to heed its stop signal."""
-    return SIGNALLED.path(supervisor, container).exists()

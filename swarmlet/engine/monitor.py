@@ -26,15 +26,6 @@ from swarmlet.engine.errors import (
     Taken,
     command_failure,
 )
-from swarmlet.engine.health.checker import (
-    Health,
-    HealthLog,
-    SavedHealth,
-    Tell,
-    follow_health,
-    load_health,
-    save_health,
-)
 from swarmlet.engine.health.config import as_asked
 from swarmlet.engine.lifecycle import (
     Again,
@@ -49,14 +40,16 @@ from swarmlet.engine.lifecycle import (
 )
 from swarmlet.engine.networks import addressing as nets
 from swarmlet.engine.networks.links import renamed
-from swarmlet.engine.notes import WITH_HOST, read_cause
 from swarmlet.engine.records import (
     NO_NETWORK,
+    WITH_HOST,
     ContainerConfig,
     ContainerRecord,
     Ended,
+    Health,
     MountPoint,
 )
+from swarmlet.engine.run import Checks
 from swarmlet.engine.spec import MARK
 from swarmlet.engine.state import EngineState
 from swarmlet.engine.volumes.mounts import may_wait, unmount_idle
@@ -64,8 +57,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.images.errors import ImageError
 from swarmlet.network.controller import ATTACH_AT_ONCE, NetworkFailed
 from swarmlet.runtime.failures import RuntimeFailure, explained
-from swarmlet.runtime.state import ContainerState, Status
-from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.runtime.state import Status
 from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
 from swarmlet.util.numerals import SHORT_ID
@@ -75,39 +67,10 @@ from swarmlet.util.waiting import wait_any
 
 logger = logging.getLogger(__name__)
 
-# Health checks of containers run by hand: asked while they run, and kept for `inspect`.
 
-
-def has_check(record: ContainerRecord) -> bool:
-    return as_asked(record.config.healthcheck) is not None
-
-
-def recall_health(supervisor: Supervisor, state: ContainerState) -> HealthLog:
-    """How an earlier daemon last found a container that has a check."""
-    health = load_health(supervisor, state).health
-    return HealthLog(Health.STARTING if health is Health.NONE else health)
-
-
-async def check_health(container: Container, supervisor: Supervisor, tell: Tell) -> None:
-    """Ask the container, which has a check, again and again how it is. Ends with a cancellation."""
-    check, state = as_asked(container.record.config.healthcheck), container.state
-    assert check is not None
-    if state is None:
-        return  # it has just been removed
-
-    def note(health: Health) -> None:
-        save_health(supervisor, container.id, SavedHealth(health=health))
-        container.bell.ring()
-
-    await follow_health(
-        supervisor,
-        state,
-        check,
-        container.health,
-        publish=tell,
-        changed=note,
-        until_unhealthy=False,
-    )
+def checks_of(record: ContainerRecord) -> Checks:
+    """As in Docker, a container that is not a task's runs on when it is unhealthy."""
+    return Checks(health=as_asked(record.config.healthcheck), is_fatal=False)
 
 
 # The containers that a daemon finds on the disk when it starts, whole or damaged.
@@ -225,14 +188,17 @@ class Monitor:
         await trio.to_thread.run_sync(self._own.image_mounts.recover)
         await self._own.networks.load()
         await self._own.overrides.load()
+        await self._own.executor.records.load()
         records, damaged = await trio.to_thread.run_sync(read_all, self._own)
         for record in records:
             if record.config.of_build:  # its build ended with the daemon before
                 record = record.changed(removing=True)
             container = self._own.table[record.id] = self._own.new(record, Stage.FOUND)
             state = container.state
-            if state is not None and has_check(record):
-                container.health = recall_health(self._own.supervisor, state)
+            if state is not None and checks_of(record).health:
+                self._own.executor.adopt(container.run, state)
+                if container.health.status is Health.NONE:  # it has had no verdict yet
+                    container.health.status = Health.STARTING
             if state is not None and state.status.running and not record.removing:
                 container.stage = Stage.RUNNING
                 logger.info("local container adopted id=%s name=%s", record.id, record.name)
@@ -411,8 +377,9 @@ class Monitor:
         container.stays_until = trio.current_time() + SHORTEST_STAY if stays else 0.0
         container.record = container.record.changed(started_at=state.started_at)
         # As in Docker the last checks stay: they say why a container had to be restarted.
-        status = Health.STARTING if has_check(container.record) else Health.NONE
-        container.health = HealthLog(status, checks=container.health.checks)
+        last_checks = container.health.checks
+        container.run.begin(checks_of(container.record))
+        container.health.checks = last_checks
 
     async def _serve_attachers(self, container: Container) -> None:
         while container.attachers:
@@ -525,21 +492,22 @@ class Monitor:
 
     def _went_with_host(self, container: Container) -> bool:
         """Then its work is not done, though it may have ended with 0."""
-        return read_cause(self._own.supervisor, container.id) == WITH_HOST
+        return self._own.executor.records.cause_of(container.id) == WITH_HOST
 
     async def _watch(self, container: Container, rung: int) -> None:
         """While it runs: wait for a change, and ask after its health."""
-        if not has_check(container.record) or container.phase is Phase.PAUSED:
+        executor, checks = self._own.executor, checks_of(container.record)
+        if checks.health is None or container.phase is Phase.PAUSED:
             await container.bell.wait_beyond(rung)
             return
-        await wait_any(
-            [
-                lambda: self._wait_end(container),
-                lambda: check_health(
-                    container, self._own.supervisor, partial(self._own.tell, container)
-                ),
-            ]
-        )
+
+        def save(_: Health) -> None:
+            executor.save(container.run)
+            container.bell.ring()
+
+        publish = partial(self._own.tell, container)
+        check = partial(executor.check, container.run, checks, health_changed=save, publish=publish)
+        await wait_any([partial(self._wait_end, container), check])
 
     async def _wait_end(self, container: Container) -> None:
         while self._next(container) is Operation.WATCH and container.phase is Phase.RUNNING:
@@ -589,7 +557,7 @@ class Monitor:
         match follows:
             case Again(streak):
                 container.streak = streak
-                container.restart_at = trio.current_time() + streak.pause
+                container.run.restart_in(streak.pause)
                 container.record = container.record.changed(restarts=streak.restarts)
                 container.move(Stage.WAITING)
             case Remove():
@@ -622,10 +590,9 @@ class Monitor:
 
     async def _start_when_due(self, container: Container, rung: int) -> None:
         """Start it without a caller that waits. A failure counts as a run that failed."""
-        if container.stage is Stage.WAITING:
-            with trio.move_on_at(container.restart_at):
-                await container.bell.wait_beyond(rung)
-                return
+        changed = partial(container.bell.wait_beyond, rung)
+        if container.stage is Stage.WAITING and not await container.run.wait_for_restart(changed):
+            return
         await container.wait_for_writer()
         # One that may wait for a server holds up no other start.
         is_apart = await may_wait(self._own.volumes, container.record)
@@ -636,7 +603,7 @@ class Monitor:
                     return  # it was stopped or started meanwhile
                 if why := self._own.boundary.why_held(container.key):
                     container.fault = why
-                    container.restart_at = trio.current_time() + LOOK_AGAIN
+                    container.run.restart_in(LOOK_AGAIN)
                     if container.stage is not Stage.WAITING:
                         container.move(Stage.WAITING)
                     return

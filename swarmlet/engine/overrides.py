@@ -16,10 +16,10 @@ from pathlib import Path
 import trio
 
 from swarmlet.engine.errors import Conflict, Forbidden, Invalid
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.networks import addressing as nets
 from swarmlet.engine.networks.overlays import Overlays
 from swarmlet.engine.networks.table import NetworkTable
-from swarmlet.engine.notes import Note
 from swarmlet.engine.records import (
     DEFAULT_NETWORK,
     Attachment,
@@ -33,22 +33,10 @@ from swarmlet.model import Desired
 from swarmlet.network.assigned import AssignedTask, assigned_task
 from swarmlet.network.controller import HostNetwork
 from swarmlet.runtime.state import Status
-from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
 from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class Removed:
-    """Says which container: after a reboot a sidecar's new one may get the same id."""
-
-    created_at: float
-
-
-#: Left with a container that a user has removed, and that its task still needs.
-REMOVED = Note("removed", Removed, outlives_boot=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,20 +66,20 @@ class Overrides:
         host: HostNetwork,
         networks: NetworkTable,
         overlays: Overlays,
-        supervisor: Supervisor,
+        executor: Executor,
         show: Callable[[], None],
     ) -> None:
         self._path = path
         self._host = host
         self._networks = networks
         self._overlays = overlays
-        self._supervisor = supervisor
+        self._supervisor = executor.supervisor
+        self._runs = executor.records
         self._show = show
         self.changing = trio.Lock()
         self._table: Mapping[str, Override] = {}
         # Also of removed containers, until the next rename: their last events have the name.
         self._names: Mapping[str, str] = {}
-        self._removed: dict[str, Removed] = {}
 
     async def load(self) -> None:
         try:
@@ -101,28 +89,10 @@ class Overrides:
             found = None
         self._table = {one.record.id: one for one in found.overrides} if found else {}
         self._names = found.names if found else {}
-        states = self._supervisor.containers.values()
-        ended = [state.id for state in states if not state.status.running]
-        self._removed = await trio.to_thread.run_sync(self._read_removed, ended)
-
-    def _read_removed(self, containers: Sequence[str]) -> dict[str, Removed]:
-        return {id_: note for id_ in containers if (note := REMOVED.read(self._supervisor, id_))}
 
     def name_of(self, container: str) -> str:
         """The name that a user gave the *container* of a task; "" if none did."""
         return self._names.get(container, "")
-
-    def note_removed(self, container: str) -> None:
-        """A user removes the *container* of a task: the agent keeps it only while it needs it."""
-        there = self._supervisor.state_of
-        self._removed = {id_: note for id_, note in self._removed.items() if there(id_)}
-        if state := there(container):
-            self._removed[container] = Removed(state.created_at)
-
-    async def store_removed(self, container: str) -> None:
-        """Tell the next daemon what note_removed() was told."""
-        note = self._removed.get(container)
-        await trio.to_thread.run_sync(REMOVED.leave, self._supervisor, container, note)
 
     def is_needed(self, container: str) -> bool:
         """Whether *container* has ended, and the agent would run it again if it were gone."""
@@ -135,16 +105,10 @@ class Overrides:
             if task in id_ and other.started_at and sidecar_of(id_) == sidecar_of(container)
         )
 
-    def is_removed(self, container: str) -> bool:
-        if (note := self._removed.get(container)) is None:
-            return False
-        state = self._supervisor.state_of(container)
-        return state is None or state.created_at == note.created_at
-
     def names(self) -> dict[str, str]:
         """Those of the containers that there are, by their ids."""
         there = filter(self._supervisor.state_of, self._names)
-        return {id_: self._names[id_] for id_ in there if not self.is_removed(id_)}
+        return {id_: self._names[id_] for id_ in there if not self._runs.of(id_).is_removed}
 
     def named(self, name: str) -> str:
         """The id of the container that a user gave *name*; "" if there is none."""

@@ -20,7 +20,7 @@ from typing import cast
 from swarmlet.fields.values import plain_path
 from swarmlet.model import HOST_NETWORK as HOST_NETWORK
 from swarmlet.model import NO_NETWORK as NO_NETWORK
-from swarmlet.model import Healthcheck, Ulimit
+from swarmlet.model import End, Healthcheck, Ulimit
 from swarmlet.model.networkoptions import LAN_MODES, PARENT_OPTION, mode_of, wire_of
 from swarmlet.util.records import dataclass
 
@@ -344,6 +344,45 @@ class Ended:
     error: str = ""  # why it could not be started
 
 
+class Health(enum.Enum):
+    NONE = "started"
+    STARTING = "starting"
+    HEALTHY = "healthy"
+    UNHEALTHY = "unhealthy"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SavedHealth:
+    """What the checks have found of a running container. The defaults: it has nothing to pass.
+
+    Without it a restart of the daemon would send clients to a task that is not ready, and proxies
+    would drop a healthy container until its next check.
+    """
+
+    health: Health = Health.NONE
+    is_closed: bool = False  # these three as in Gate
+    has_started: bool = False
+    was_ready: bool = False
+    is_opening: bool = False  # its ports are waited for
+    is_starting: bool = False  # its task has never counted as running
+    message: str = "started"  # its task's
+    owes_hooks: bool = False  # as in Run
+    held: float | None = None  # these two as in LocalTask
+    ready_since: float | None = None  # stored as the container's age: Trio's clock is per process
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cause:
+    """Why a container was ended, which its exit status does not tell."""
+
+    fault: str = ""  # that a check or a hook has found
+    by_user: bool = False
+    with_host: bool = False
+
+
+NO_CAUSE, BY_USER, WITH_HOST = Cause(), Cause(by_user=True), Cause(with_host=True)
+
+
 class Owner(enum.StrEnum):
     """The party that decides when a container starts, and when it is removed."""
 
@@ -373,6 +412,14 @@ class ContainerRecord:
     removing_volumes: bool = False  # the anonymous ones go with it
     filled: bool = False  # its plain volumes got the image's files when it was created
     task: str = ""  # the id of the task that it belongs to
+    # Of one run, and stored with that (runrecords.py). These three outlive a reboot:
+    cause: Cause = NO_CAUSE
+    earlier: tuple[End, ...] = ()  # how its task's earlier containers ended, which may not stay
+    is_removed: bool = False  # a user has removed it, and its task still needs it
+    # These end with the host:
+    checks: SavedHealth = SavedHealth()
+    grace_ends: float | None = None  # it has its stop signal, and is killed at this age
+    most_ports: int | None = None  # it has closed a port, so no more than these count
 
     @property
     def owner(self) -> Owner:

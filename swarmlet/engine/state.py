@@ -111,7 +111,7 @@ class EngineState:
             network,
             self.networks,
             self.overlays,
-            supervisor,
+            self.executor,
             lambda: self.sandboxes.show(),
         )
         self.tasks = TaskContainers(
@@ -123,7 +123,7 @@ class EngineState:
             self.bridge_address_of,
         )
         self.sandboxes: Sandboxes = Sandboxes(
-            self.table, self.networks, self.overlays, network, supervisor, self.overrides.records
+            self.table, self.networks, self.overlays, network, self.executor, self.overrides.records
         )
         self.starter: Starter = Starter(
             images=images,

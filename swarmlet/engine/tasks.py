@@ -2,8 +2,8 @@
 
 The task controller (swarmlet/agent) creates, starts and replaces these containers. Users can stop,
 signal, pause, rename, limit and connect one; what follows its end is up to its service. Its record
-is not stored: it is derived from the runtime's state, from what the controller says about the
-container, and from what users have changed (overrides.py).
+is that of its run (runrecords.py), filled in from the runtime's state, from what the controller
+says about the container, and from what users have changed (overrides.py).
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from swarmlet.engine.networks.table import NetworkTable
 from swarmlet.engine.overrides import Overrides
 from swarmlet.engine.records import (
     BUILT_IN,
+    BY_USER,
     DEFAULT_NETWORK,
     Attachment,
     ContainerConfig,
@@ -78,8 +79,6 @@ class TaskController:
 
     #: Returns None for a container that is left from a swarm that this host is no longer in.
     describe: Callable[[str], TaskDetails | None] = lambda _: None
-    #: Is told before a user ends a container, so that the end does not count as a failure.
-    note_end_by_hand: Callable[[str], None] = lambda _: None
     is_in_swarm: Callable[[], bool] = lambda: False
 
 
@@ -137,6 +136,7 @@ class TaskContainers:
         self.controller = controller
         self._executor = executor
         self._supervisor = executor.supervisor
+        self._runs = executor.records
         self._images = images
         self._volumes = executor.volumes
         self._networks = networks
@@ -149,7 +149,10 @@ class TaskContainers:
         """Whether it is a task's. After `rm` it is gone for users, though the task may need it."""
         if MARK in state.spec.annotations:
             return False
-        return state.status.running or not self._overrides.is_removed(state.id)
+        return state.status.running or not self._is_removed(state.id)
+
+    def _is_removed(self, id_: str) -> bool:
+        return self._runs.of(id_).is_removed
 
     def states(self) -> list[ContainerState]:
         return [state for state in self._supervisor.containers.values() if self.has(state)]
@@ -169,7 +172,7 @@ class TaskContainers:
         given, ended = self._overrides.name_of(state.id), None
         if end is not None:
             ended = Ended(code=end.code, at=end.finished_at, oom_killed=end.oom_killed)
-        record = ContainerRecord(
+        record = self._runs.of(state.id).changed(
             id=state.id,
             task=state.spec.annotations.get(TASK_ID, task),
             name=given or (known.name if known is not None else task_name_of(state)),
@@ -204,16 +207,16 @@ class TaskContainers:
             return self._images.find(Digest(digest)).id
         return ""
 
-    # Ending.
+    # Ending. An end that a user brings about does not count as a failure of the task.
 
     async def stop(self, container: TaskContainer, signal: str, grace: float | None) -> None:
         """Its service decides whether another container takes its place."""
-        self.controller.note_end_by_hand(container.id)
+        self._runs.expect_cause(container.id, BY_USER)
         await self._executor.stop(container.id, signal=signal, grace=grace)
 
     async def kill(self, container: TaskContainer, signal: str) -> None:
         if signal_number(signal) == SIGKILL:
-            self.controller.note_end_by_hand(container.id)
+            self._runs.expect_cause(container.id, BY_USER)
         await self._supervisor.kill(container.id, signal)
 
     async def wait(self, container: TaskContainer, condition: str) -> int:
@@ -222,7 +225,7 @@ class TaskContainers:
         code = ended.code if ended is not None else (await supervisor.wait(id_)).code
         if condition == "removed" or (condition == "next-exit" and ended is not None):
             async with supervisor.subscribe() as changes:
-                while supervisor.state_of(id_) is not None and not self._overrides.is_removed(id_):
+                while supervisor.state_of(id_) is not None and not self._is_removed(id_):
                     await anext(changes)
         return code
 
@@ -230,16 +233,16 @@ class TaskContainers:
         overrides, supervisor, id_ = self._overrides, self._supervisor, container.id
         if force and container.runs and self.controller.is_in_swarm():
             # Its service starts another one in its place, and the controller then removes this one.
-            self.controller.note_end_by_hand(id_)
-            overrides.note_removed(id_)
+            self._runs.expect_cause(id_, BY_USER)
+            self._runs.expect(id_, is_removed=True)
             await supervisor.kill(id_, "SIGKILL")
-            await overrides.store_removed(id_)
+            await self._runs.store(id_)
             if supervisor.state_of(id_):
                 await supervisor.wait(id_)
         elif self.controller.is_in_swarm() and overrides.is_needed(id_):
-            overrides.note_removed(id_)
+            self._runs.expect(id_, is_removed=True)
             await supervisor.keep_log(id_)  # its files and volumes are free at once
-            await overrides.store_removed(id_)
+            await self._runs.store(id_)
         else:
             # It was replaced, or its task is over, or this host has left the swarm.
             await supervisor.remove(id_, force=force)
@@ -254,7 +257,7 @@ class TaskContainers:
         task = task_of(removed.id)
         others = (id_ for id_ in self._supervisor.containers if task_of(id_) == task)
         is_over = self._overrides.is_over(task) or not self.controller.is_in_swarm()
-        if is_over and all(map(self._overrides.is_removed, others)):
+        if is_over and all(map(self._is_removed, others)):
             return anonymous_of(self._volumes, task)
         return image_volumes_of(removed.state)
 

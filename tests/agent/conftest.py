@@ -14,8 +14,9 @@ from tests.doubles import do_without_threads
 @pytest.fixture
 def host(monkeypatch, tmp_path: Path) -> Host:
     def place_of(container: str) -> SimpleNamespace:
-        (tmp_path / container).mkdir(exist_ok=True)
-        return SimpleNamespace(run=tmp_path / container, state=tmp_path / container)
+        run = tmp_path / container / "run"
+        run.mkdir(parents=True, exist_ok=True)
+        return SimpleNamespace(run=run, state=run.parent)
 
     do_without_threads(monkeypatch)
     made = Host(tmp_path)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from swarmlet.agent.details import containers_of
-from swarmlet.agent.task import LocalSidecar, LocalTask
+from swarmlet.agent.task import LocalContainer, LocalTask
 from swarmlet.cluster.session import TaskAssignment
 from swarmlet.engine.records import ContainerConfig
 from swarmlet.engine.taskids import TASK_NAME, sidecar_id
@@ -37,8 +37,10 @@ def test_a_task_keeps_its_name_while_it_stops_after_its_service_was_removed() ->
     entry = LocalTask(
         TASK.id,
         TASK,
-        container=f"{TASK.id}.1",
-        config=ContainerConfig(image="", labels={TASK_NAME: TASK.name}),
+        main=LocalContainer(
+            container=f"{TASK.id}.1",
+            config=ContainerConfig(image="", labels={TASK_NAME: TASK.name}),
+        ),
         ends=(End(attempt=0, at=0.0, container=f"{TASK.id}.0"),),
     )
     names = [one.name for one in containers_of(entry, lambda _: None)]
@@ -55,7 +57,10 @@ def test_an_older_container_of_a_sidecar_has_its_image() -> None:
     made = [sidecar_id(f"{TASK.id}.0", "side", life) for life in range(2)]
     config = ContainerConfig(image="")
     entry = LocalTask(
-        TASK.id, task, config=config, parts={"side": LocalSidecar(made[1], made, config)}
+        TASK.id,
+        task,
+        main=LocalContainer(config=config),
+        sidecars={"side": LocalContainer(container=made[1], made=tuple(made), config=config)},
     )
     images = {one.container: one.config.image for one in containers_of(entry, lambda _: None)}
     assert images == dict.fromkeys(made, "proxy")
@@ -64,7 +69,11 @@ def test_an_older_container_of_a_sidecar_has_its_image() -> None:
 def test_a_task_that_has_left_its_networks_is_not_shown_on_the_default_bridge() -> None:
     def networks_of(*asked: NetworkAttachment) -> list[str]:
         task = replace(TASK, template=replace(TASK.template, networks=asked))
-        entry = LocalTask(TASK.id, task, container=f"{TASK.id}.0", config=ContainerConfig(image=""))
+        entry = LocalTask(
+            TASK.id,
+            task,
+            main=LocalContainer(container=f"{TASK.id}.0", config=ContainerConfig(image="")),
+        )
         (shown,) = containers_of(entry, lambda _: None)
         return [attachment.name for attachment in shown.config.attachments]
 

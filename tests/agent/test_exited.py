@@ -157,7 +157,7 @@ async def test_what_a_user_removes_stays_while_the_next_daemon_would_run_it_agai
     first = f"{VICTIM}.0"
     async with host.daemon(Assignment(records=records)) as worker:
         await until(lambda: worker.observations[VICTIM].ready)
-        worker._exited._is_removed = lambda id_: id_ == first
+        worker._executor.records.expect(first, is_removed=True)
         host.runtime.end(first, code=137)
         await trio.sleep(20)
         assert list(host.runtime.containers) == [first]

@@ -53,7 +53,7 @@ def test_containers_that_a_user_ends_are_no_crash_loop() -> None:
     policy = RestartPolicy(delay=5.0)
     progress, now = Progress(), 100.0
     for attempt in range(1, 6):
-        stopped = Exit(code=137, at=now, by_hand=True)
+        stopped = Exit(code=137, at=now, by_user=True)
         progress = Progress(phase=Phase.EXITED, exit=stopped, recent=progress.recent)
         restart = next_operation(Desired.RUNNING, progress, policy, now=now, connected=True)
         assert restart == Restart(now + policy.delay, 1), attempt

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from swarmlet.cluster.assignment import Assignment
-from swarmlet.engine.notes import Cause
+from swarmlet.engine.records import BY_USER
 from swarmlet.engine.taskids import sidecar_of
 from swarmlet.images.errors import ImageError
 from swarmlet.model import (
@@ -265,7 +265,7 @@ async def test_restarts_are_counted_across_daemons(autojump_clock, host, by_hand
         async with host.daemon(given) as worker:
             await trio.sleep(1)
             if by_hand:
-                worker.tasks[VICTIM].causes[host.runtime.starts[-1]] = Cause(by_hand=True)
+                worker._executor.records.expect_cause(host.runtime.starts[-1], BY_USER)
             host.runtime.end(host.runtime.starts[-1], code=1)
             await trio.sleep(60)
     assert len(host.runtime.starts) == starts

@@ -18,9 +18,11 @@ from swarmlet.agent import readiness
 from swarmlet.agent.lifecycle import Phase, Progress
 from swarmlet.agent.readiness import await_readiness, count_ports, wait_unused
 from swarmlet.agent.readyports import TIMEOUT, TIMEOUT_WITH_SOME, ready_ports_of
-from swarmlet.agent.task import LocalSidecar, LocalTask
+from swarmlet.agent.task import LocalContainer, LocalTask
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.health.probes import Gate
-from swarmlet.model import ContainerTemplate, TaskId
+from swarmlet.engine.run import Checks
+from swarmlet.model import TaskId
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status
 from tests.doubles import do_without_threads
@@ -39,15 +41,18 @@ async def test_a_container_that_ends_while_it_is_drained_has_no_connections() ->
 class Aging:
     """A container that was started with the test's clock."""
 
+    id, created_at, status = "", 0.0, Status.RUNNING
+
     @property
     def seconds_up(self) -> float:
         return trio.current_time()
 
 
-def supervisor_in(folder: Path, patch: pytest.MonkeyPatch) -> Any:
+def executor_in(folder: Path, patch: pytest.MonkeyPatch) -> Any:
     do_without_threads(patch)
-    table = SimpleNamespace(place_of=lambda _: SimpleNamespace(run=str(folder)))
-    return SimpleNamespace(state_of=lambda _: Aging(), table=table)
+    table = SimpleNamespace(place_of=lambda _: SimpleNamespace(run=folder, state="/dev/null/a"))
+    supervisor: Any = SimpleNamespace(state_of=lambda _: Aging(), table=table)
+    return Executor(supervisor, cast("Any", None))
 
 
 @pytest.mark.parametrize(
@@ -83,9 +88,9 @@ async def test_ports_are_counted_ever_more_rarely_and_told_when_they_change(
         assert told[-1] or trio.current_time() >= TIMEOUT, "it may listen yet"
 
     monkeypatch.setattr(readiness, "_look", look)
-    supervisor = supervisor_in(tmp_path, monkeypatch)
+    executor = executor_in(tmp_path, monkeypatch)
     with trio.move_on_after(24 * 3600):
-        await count_ports(supervisor, LocalTask(TaskId("web1"), None), tell, trio.Lock())
+        await count_ports(executor, LocalTask(TaskId("web1"), None), tell, trio.Lock())
     assert told == counts
     assert len(looks) <= looks_max
 
@@ -115,7 +120,7 @@ async def test_a_port_that_is_open_now_and_then_does_not_count_for_the_next_daem
         with trio.move_on_at(until):
             entry, turn = LocalTask(TaskId("web1"), None), trio.Lock()
             await count_ports(
-                supervisor_in(tmp_path, monkeypatch), entry, lambda e: told.append(e.listens), turn
+                executor_in(tmp_path, monkeypatch), entry, lambda e: told.append(e.listens), turn
             )
         await trio.sleep_until(1000)
     assert told == counts
@@ -133,12 +138,12 @@ async def test_the_ports_of_one_task_are_counted_at_a_time(
         return {80}
 
     monkeypatch.setattr(readiness, "_look", look)
-    supervisor = supervisor_in(tmp_path, monkeypatch)
+    executor = executor_in(tmp_path, monkeypatch)
     entries = [LocalTask(TaskId(f"web{number}"), None) for number in range(5)]
     with trio.move_on_after(1):
         async with trio.open_nursery() as nursery:
             for entry in entries:
-                nursery.start_soon(count_ports, supervisor, entry, lambda _: None, turn)
+                nursery.start_soon(count_ports, executor, entry, lambda _: None, turn)
     assert [entry.listens for entry in entries] == [1] * 5
 
 
@@ -154,10 +159,12 @@ async def test_a_server_of_udp_is_open_once_it_has_its_port(
 
         monkeypatch.setattr(readiness, "_look", look)
         entry, container = LocalTask(TaskId("syslog1"), None), cast("Any", Aging())
-        await_readiness(entry, ContainerTemplate(image="syslog"), None, doors)
+        await_readiness(entry, Checks(health=None), doors)
         entry.progress = Progress(phase=Phase.RUNNING)
         assert entry.observation().opening
-        beside_unready = replace(entry, parts={"proxy": LocalSidecar(gate=Gate(is_closed=True))})
+        beside_unready = replace(
+            entry, sidecars={"proxy": LocalContainer(gate=Gate(is_closed=True))}
+        )
         assert not beside_unready.observation().opening
         await readiness._wait_open(entry, container, lambda *_: None)
     assert 2 <= trio.current_time() < TIMEOUT_WITH_SOME

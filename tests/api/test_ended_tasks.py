@@ -78,12 +78,12 @@ async def test_a_removed_container_stays_hidden_for_the_next_daemon(api: Api) ->
     state = node.supervisor.add("task", "web.1.task")
     node.supervisor.end(state.id, 0)
     assert (await api.call("DELETE", f"/containers/{state.id}")).status == 204
-    node.engine.overrides._removed.clear()
-    await node.engine.overrides.load()
+    node.engine.executor.records.forget(state.id)
+    await node.engine.executor.records.load()
     assert (await api.call("GET", "/containers/json?all=1")).json == []
 
     node.supervisor.containers[state.id] = state.changed(created_at=state.created_at + 1)
-    assert not node.engine.overrides.is_removed(state.id)
+    assert not node.engine.executor.records.of(state.id).is_removed
 
 
 @pytest.mark.parametrize("desired", [Desired.RUNNING, Desired.SHUTDOWN, None])

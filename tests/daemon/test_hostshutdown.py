@@ -10,7 +10,9 @@ import trio
 
 from swarmlet.daemon import hostshutdown
 from swarmlet.daemon.main import GRACE
-from swarmlet.engine.notes import WITH_HOST, Cause, leave_cause, read_cause
+from swarmlet.engine.executor import Executor
+from swarmlet.engine.records import NO_CAUSE, WITH_HOST, Cause
+from swarmlet.engine.runrecords import RunRecords
 from swarmlet.runtime.state import Status
 from swarmlet.setup.install import STOP_SECONDS
 from swarmlet.setup.uninstall import HALT_SECONDS
@@ -21,7 +23,7 @@ from tests.doubles import do_without_threads
 def supervisor(tmp_path, monkeypatch):
     """Of its containers one hangs in the kernel, and one meets a bug."""
 
-    async def stop(container, *, grace):
+    async def stop(container, *, signal, grace):
         if container == "broken":
             raise KeyError(container)
         made.stops[container] = trio.current_time(), grace
@@ -33,23 +35,26 @@ def supervisor(tmp_path, monkeypatch):
     for name in states:
         (tmp_path / name).mkdir()
     made = Mock(stop=stop, stops={})
-    made.containers = {name: SimpleNamespace(id=name, status=now) for name, now in states.items()}
-    made.table.place_of = lambda name: SimpleNamespace(state=tmp_path / name)
+    made.containers = {
+        name: SimpleNamespace(id=name, status=now, created_at=1.0) for name, now in states.items()
+    }
+    made.state_of = made.containers.get
+    made.table.place_of = lambda name: SimpleNamespace(state=tmp_path / name, run="/dev/null/a")
     return made
 
 
 async def test_what_its_owner_does_not_stop_in_time_gets_a_last_signal(autojump_clock, supervisor):
-    await hostshutdown.stop_all(supervisor, trio.sleep_forever)
+    await hostshutdown.stop_all(Executor(supervisor, Mock()), trio.sleep_forever)
     last = hostshutdown.ORDERLY_SECONDS, hostshutdown.LAST_GRACE
     assert supervisor.stops == {"hung": last, "plain": last}
     assert trio.current_time() == hostshutdown.SECONDS_MAX
 
 
 async def test_an_earlier_cause_of_an_end_is_kept(autojump_clock, supervisor):
-    await leave_cause(supervisor, "hung", unhealthy := Cause(fault="unhealthy"))
-    await hostshutdown.stop_all(supervisor)
-    causes = [read_cause(supervisor, name) for name in ("hung", "plain", "over")]
-    assert causes == [unhealthy, WITH_HOST, None]
+    await Executor(supervisor, Mock()).blame("hung", "unhealthy")
+    await hostshutdown.stop_all(Executor(supervisor, Mock()))
+    causes = [RunRecords(supervisor).cause_of(name) for name in ("hung", "plain", "over")]
+    assert causes == [Cause(fault="unhealthy"), WITH_HOST, NO_CAUSE]
 
 
 def test_whoever_waits_for_the_daemon_gives_it_the_time_that_it_may_take():

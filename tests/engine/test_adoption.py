@@ -17,6 +17,18 @@ SHOWN = (
     "{{len .NetworkSettings.Networks}} {{range .Mounts}}{{.Name}}{{end}}"
 )
 OPTIONS = "--health-cmd=true", "--health-interval=200ms", "--mount=source=data,target=/data"
+#: Once the sidecar's check has passed it is not asked again, so only the old daemon's files tell.
+STACK = """
+services:
+  app: {image: busybox, command: [sleep, "1000"], stop_grace_period: 0s}
+  side:
+    image: busybox
+    command: [sleep, "1000"]
+    stop_grace_period: 0s
+    network_mode: service:app
+    healthcheck: {test: ls /go, interval: 1h, start_period: 1h, start_interval: 200ms}
+"""
+SIDECAR = "pod_app.1.side"
 
 
 async def test_running_containers_are_adopted_with_what_users_changed(last_release: Path) -> None:
@@ -34,8 +46,12 @@ async def test_running_containers_are_adopted_with_what_users_changed(last_relea
             await docker("update", "--memory=48m", "--memory-swap=48m", old)
             await docker("network", "connect", "yard", old)
             await docker("rename", old, name)
-        inspect = partial(docker, "inspect", "-f", SHOWN, "first", "second")
-        before = await eventually(inspect, until=lambda text: text.count(" healthy ") == 2)
+        deploy = "stack", "deploy", "--detach", "--resolve-image=never"
+        await host.run("swarmlet", *deploy, "-c", "-", "pod", stdin=STACK)
+        await eventually(partial(host.run, "docker", "exec", SIDECAR, "touch", "/go"))
+        inspect = partial(docker, "inspect", "-f", SHOWN, "first", "second", SIDECAR)
+        before = await eventually(inspect, until=lambda text: text.count(" healthy ") == 3)
+        await docker("exec", SIDECAR, "rm", "/go")
 
         release.install(host)
         await host.stop_daemon()
@@ -49,4 +65,9 @@ async def test_running_containers_are_adopted_with_what_users_changed(last_relea
             await docker("network", "disconnect", "yard", name)
             await docker("rm", "-f", name)
         running = partial(docker, "ps", "--format", "{{.Names}}")
-        await eventually(running, until=lambda names: names.startswith("web.1."))
+        await eventually(running, until=lambda names: "web.1." in names)
+
+        sidecar = await docker("inspect", "-f", "{{.Id}}", SIDECAR)
+        await docker("kill", sidecar)
+        await eventually(partial(host.run, "docker", "exec", SIDECAR, "true"))
+        assert await docker("inspect", "-f", "{{.Id}}", SIDECAR) != sidecar

@@ -377,7 +377,7 @@ async def test_a_start_waits_for_the_container_that_it_needs_while_that_is_to_st
         replace(config, links=("db:db",)) if how == "link" else replace(config, ipc="container:db")
     )
     web = await engine.create(tied, name="web")
-    db.restart_at = float("inf")
+    db.run.restart_at = float("inf")
     db.move(Stage.WAITING)
     web.move(Stage.WAITING)
     assert engine.sandboxes.tie_of(web) is Tie.AWAITED
@@ -406,7 +406,7 @@ async def test_a_link_waits_for_the_owner_of_a_network_but_not_in_a_cycle(engine
     await engine.create(replace(config, network="container:vpn"), name="app")
     web = await engine.create(replace(config, links=("app:app",)), name="web")
     for container in (vpn, web):
-        container.restart_at = float("inf")
+        container.run.restart_at = float("inf")
         container.move(Stage.WAITING)
     assert engine.sandboxes.tie_of(web) is Tie.AWAITED
     vpn.record = vpn.record.changed(config=replace(vpn.record.config, links=("web:web",)))

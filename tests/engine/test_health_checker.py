@@ -18,10 +18,11 @@ import trio
 from trio.testing import MockClock
 
 from swarmlet.engine.health import checker
-from swarmlet.engine.health.checker import Health, Verdict, watch_health
+from swarmlet.engine.health.checker import Verdict, watch_health
 from swarmlet.engine.health.config import address_of, ends_with_its_program
 from swarmlet.engine.health.probes import Gate, Probes
 from swarmlet.engine.hooks import run_hooks
+from swarmlet.engine.records import Health
 from swarmlet.model import ContainerTemplate, Healthcheck, Hook
 from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.sessions import Session

@@ -10,11 +10,12 @@ from swarmlet.api.host.batches import in_turns
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.engine.container import Container, Phase
 from swarmlet.engine.errors import NoSuch
-from swarmlet.engine.health.checker import Health, HealthLog
+from swarmlet.engine.health.checker import HealthLog
 from swarmlet.engine.records import (
     DEFAULT_NETWORK,
     ContainerConfig,
     ContainerRecord,
+    Health,
     PublishedPort,
     event_attributes,
 )

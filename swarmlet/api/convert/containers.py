@@ -18,7 +18,6 @@ from swarmlet.api.convert.options import write_options
 from swarmlet.docker.times import nanoseconds, nanoseconds_at, timestamp
 from swarmlet.docker.units import human_age
 from swarmlet.engine.container import Phase
-from swarmlet.engine.health.checker import Health
 from swarmlet.engine.networks.addressing import has_own_network, names_of
 from swarmlet.engine.networks.ports import parse_exposed, shown_ports
 from swarmlet.engine.records import (
@@ -29,6 +28,7 @@ from swarmlet.engine.records import (
     Attachment,
     ContainerConfig,
     ContainerRecord,
+    Health,
     LocalNetwork,
 )
 from swarmlet.engine.taskids import TASK_NAME, sidecar_of

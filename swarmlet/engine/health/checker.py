@@ -11,7 +11,6 @@ Where Docker takes a line for the container's shell, a line that is a URL is ask
 from __future__ import annotations
 
 import dataclasses
-import enum
 import os
 import re
 import signal
@@ -19,7 +18,7 @@ import time
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
-from dataclasses import field, replace
+from dataclasses import field
 from pathlib import Path
 from typing import Protocol
 
@@ -28,7 +27,7 @@ import trio
 from swarmlet.docker.times import duration
 from swarmlet.engine.health.config import address_of, command_of, ends_with_its_program
 from swarmlet.engine.health.urls import ask_url
-from swarmlet.engine.notes import Note
+from swarmlet.engine.records import Health
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import Healthcheck
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
@@ -78,13 +77,6 @@ class Tell(Protocol):
     """Sends an event about the container."""
 
     def __call__(self, action: str, /, **more: str) -> None: ...
-
-
-class Health(enum.Enum):
-    NONE = "started"
-    STARTING = "starting"
-    HEALTHY = "healthy"
-    UNHEALTHY = "unhealthy"
 
 
 @dataclass(frozen=True, slots=True)
@@ -373,46 +365,3 @@ async def _collect(stream: trio.abc.ReceiveStream, output: bytearray) -> None:
     async for chunk in stream:
         room = OUTPUT_BYTES_MAX + 1 - len(output)  # one more shows that it was cut
         output += chunk[: max(0, room)]
-
-
-# What the checks have found of a running container, left for the next daemon.
-#
-# Without it a restart of the daemon would send clients to a task that is not ready, and proxies
-# would drop a healthy container until its next check. The note lies in the container's run
-# directory, so it costs the disk nothing and goes with the container.
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SavedHealth:
-    """The defaults are those of a container that has nothing to pass, and needs no note."""
-
-    health: Health = Health.NONE
-    is_closed: bool = False  # these three as in Gate
-    has_started: bool = False
-    was_ready: bool = False
-    is_opening: bool = False  # its ports are waited for
-    is_starting: bool = False  # its task has never counted as running
-    message: str = "started"  # its task's
-    owes_hooks: bool = False  # as in Part
-    held: float | None = None  # these two as in Entry
-    ready_since: float | None = None  # in the file by the container's age: Trio's clock is per run
-
-
-SAVED_HEALTH = Note("standing", SavedHealth, outlives_boot=False)
-
-
-def save_health(supervisor: Supervisor, container: str, saved: SavedHealth) -> None:
-    if saved.ready_since is not None and (state := supervisor.state_of(container)):
-        saved = replace(saved, ready_since=saved.ready_since - _made_at(state))
-    SAVED_HEALTH.leave(supervisor, container, None if saved == SavedHealth() else saved)
-
-
-def load_health(supervisor: Supervisor, state: ContainerState) -> SavedHealth:
-    found = SAVED_HEALTH.read(supervisor, state.id) if state.status.running else None
-    if found is not None and found.ready_since is not None:
-        return replace(found, ready_since=found.ready_since + _made_at(state))
-    return found or SavedHealth()
-
-
-def _made_at(state: ContainerState) -> float:
-    return trio.current_time() - state.seconds_up

@@ -15,11 +15,8 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from swarmlet.engine.health.checker import (
-    Health,
-    HealthLog,
     ask,
     ask_unless_paused,
-    follow_health,
     reason_of,
 )
 from swarmlet.engine.health.config import as_asked
@@ -91,30 +88,6 @@ class Probes:
 
         await wait_any([lambda: self._follow_ready(ready), note_health])
         return reasons[0]
-
-    async def follow_health(
-        self, check: Healthcheck | None, log: HealthLog, tell: Callable[[Health], None]
-    ) -> str:
-        """Keep *log* and *tell* its changes; return what *check* has said once it is unhealthy."""
-        if check is None:
-            if log.status is not Health.NONE:  # an earlier daemon had the check from the image
-                log.status = Health.NONE
-                tell(log.status)
-            await trio.sleep_forever()
-        container = self._container
-
-        def publish(action: str, /, **more: str) -> None:
-            self._supervisor.tell(container.id, action, **more)
-
-        return await follow_health(
-            self._supervisor,
-            container,
-            check,
-            log,
-            publish=publish,
-            changed=tell,
-            until_unhealthy=True,
-        )
 
     async def _wait_started(self, check: Healthcheck) -> str:
         gate = self._gate

@@ -18,6 +18,7 @@ from overlay.savedsettings import SavedSettings
 from swarmlet.engine import recordfiles
 from swarmlet.engine.container import Container
 from swarmlet.engine.errors import Invalid, NoSuch, Taken
+from swarmlet.engine.executor import Executor
 from swarmlet.engine.lifecycle import Stage, Tie, ended_with
 from swarmlet.engine.networks import addressing as nets
 from swarmlet.engine.networks import ports
@@ -25,15 +26,13 @@ from swarmlet.engine.networks.links import links_of
 from swarmlet.engine.networks.overlays import Overlays
 from swarmlet.engine.networks.ports import Use, uses_of_programs
 from swarmlet.engine.networks.table import NetworkTable
-from swarmlet.engine.notes import WITH_HOST, read_cause
-from swarmlet.engine.records import DEFAULT_NETWORK, HOST_NETWORK, ContainerRecord
+from swarmlet.engine.records import DEFAULT_NETWORK, HOST_NETWORK, WITH_HOST, ContainerRecord
 from swarmlet.engine.start import check_address
 from swarmlet.engine.table import Table
 from swarmlet.network.assigned import assigned_ports
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.host import check_protocols
 from swarmlet.network.local import manages_network
-from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.unusable import UnusableTemplate
 
 #: Stages of a container that may be about to run.
@@ -49,7 +48,7 @@ class Sandboxes:
         networks: NetworkTable,
         overlays: Overlays,
         host: HostNetwork,
-        supervisor: Supervisor,
+        executor: Executor,
         tasks: Callable[[], Iterable[ContainerRecord]],
     ) -> None:
         """*tasks* gives those that were connected to networks by hand."""
@@ -58,7 +57,8 @@ class Sandboxes:
         self._networks = networks
         self._overlays = overlays
         self._host = host
-        self._supervisor = supervisor
+        self._supervisor = executor.supervisor
+        self._runs = executor.records
         self._memo = Memo()
         self._dropped: set[str] = set()  # containers that wait for their last sandbox to go
         self._is_shown = True
@@ -274,7 +274,7 @@ class Sandboxes:
     def _ended_with(self, container: Container, other: Container) -> bool:
         """Not if the host has shut down: then its own policy says whether it comes back."""
         is_together = ended_with(container.record, other.record)
-        return is_together and read_cause(self._supervisor, container.id) != WITH_HOST
+        return is_together and self._runs.cause_of(container.id) != WITH_HOST
 
     def _awaits_link(self, container: Container) -> bool:
         """Whether one that it links to is to start. Not in a cycle: the start says why."""
