@@ -153,6 +153,7 @@ class Daemon:
             controller=TaskController(
                 describe=self.task_container,
                 is_in_swarm=lambda: self.status.in_swarm,
+                node=lambda: (self.status.node_id, self.status.name),
             ),
             pools=pools_of(settings.address_pools),
         )

@@ -7,6 +7,7 @@ values from network/assigned.py.
     engine.py      Docker's verbs, for any container; state.py has what they work on
     executor.py    the life cycle of a run (run.py), whoever owns the container: start, hooks,
                    checks, exit or fault, stop
+    lookup.py      finds any container by what users call it, and describes it for the API
     records.py     the record of a container, with its owner: a user, a build or a task
     spec.py        from a record to the runtime's spec, with devices.py, hostfiles.py, logoptions.py
     health/        health checks and probes; hooks.py has the post-start and pre-stop commands

@@ -25,9 +25,11 @@ from swarmlet.engine.errors import Conflict, Invalid, LocalError, NoSuch, name_i
 from swarmlet.engine.files.rootfs import Subject
 from swarmlet.engine.images import choose_image, with_images_found
 from swarmlet.engine.lifecycle import Stage, Streak
+from swarmlet.engine.lookup import Lookup
 from swarmlet.engine.monitor import Monitor
 from swarmlet.engine.names import generate, new_id
 from swarmlet.engine.networks import addressing as nets
+from swarmlet.engine.overrides import Connecting
 from swarmlet.engine.records import (
     HOST_NETWORK,
     Attachment,
@@ -79,6 +81,10 @@ class Engine(EngineState):
     @cached_property
     def monitor(self) -> Monitor:
         return Monitor(self)
+
+    @cached_property
+    def lookup(self) -> Lookup:
+        return Lookup(self)
 
     async def load(self) -> None:
         """Take over what an earlier daemon left. Before the network is opened."""
@@ -653,22 +659,36 @@ class Engine(EngineState):
     async def connect(self, container: AnyContainer, network: str, asked: Attachment) -> None:
         """Put the container on another network, also while it runs."""
         if isinstance(container, TaskContainer):
-            await self.tasks.connect(container, network, asked)
-            return
+            self.tasks.check_connect(container, network)
         swarm = await self.overlays.find(self.networks.strangers([network]))
-        async with self.monitor.hold(container):
-            before = container.record
-            record = self.networks.connected(before, network, asked, swarm, is_up=container.is_up)
-            if container.is_up:
+        async with self._connecting(container, network, swarm) as held:
+            record = self.networks.connected(held.record, network, asked, swarm, is_up=held.is_up)
+            if held.is_up:
                 await self.networks.prepare(record.config.attachments[-1:])
+            await held.apply(record)
+        if container.phase.runs:  # else it joins when it starts
+            self.networks.tell("connect", network, record.changed(id=container.id))
+
+    @asynccontextmanager
+    async def _connecting(
+        self, container: AnyContainer, network: str, swarm: Mapping[str, Attachment]
+    ) -> AsyncIterator[Connecting]:
+        if isinstance(container, TaskContainer):
+            async with self.overrides.connecting(container.record, network, swarm) as held:
+                yield held
+            return
+
+        async def apply(record: ContainerRecord) -> None:
+            before = container.record
             try:
                 await self.reconnect(container, record)
             except NetworkFailed:
                 with suppress(NetworkFailed):
                     await self.reconnect(container, before)
                 raise
-        if container.stage is Stage.RUNNING:  # else it joins when it starts
-            self.networks.tell("connect", network, record)
+
+        async with self.monitor.hold(container):
+            yield Connecting(record=container.record, is_up=container.is_up, apply=apply)
 
     async def disconnect(self, container: AnyContainer, network: str) -> None:
         if isinstance(container, TaskContainer):

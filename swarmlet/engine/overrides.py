@@ -8,7 +8,7 @@ service change. A name (`rename`) is one container's, until that is removed.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -55,6 +55,16 @@ class Override:
 class Stored:
     overrides: tuple[Override, ...] = ()
     names: Mapping[str, str] = frozendict()  # by the ids of containers
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Connecting:
+    """A container whose networks may be changed, for as long as its lock is held."""
+
+    record: ContainerRecord  # with the networks that it has
+    is_up: bool
+    #: Gives it the networks of a record. Raises LocalError, NetworkFailed: it is as before.
+    apply: Callable[[ContainerRecord], Awaitable[None]]
 
 
 class Overrides:
@@ -165,11 +175,12 @@ class Overrides:
             self._names = before
             raise
 
-    async def connect(
-        self, task: str, container: ContainerRecord, network: str, asked: Attachment
-    ) -> None:
-        """Put *task* on one more network. Raises LocalError, NetworkFailed."""
-        swarm = await self._overlays.find(self._networks.strangers([network]))
+    @asynccontextmanager
+    async def connecting(
+        self, container: ContainerRecord, network: str, swarm: Mapping[str, Attachment]
+    ) -> AsyncIterator[Connecting]:
+        """Let the block put a task's *container* on one more network. Raises LocalError."""
+        task = task_of(container.id)
         async with self._overlays.admitting if swarm else nullcontext(), self.changing:
             assigned, before = self._task(task, container), self._override(task, container)
             if {e.network for e in assigned.endpoints} & {a.network for a in swarm.values()}:
@@ -181,16 +192,17 @@ class Overrides:
                 Attachment(network=DEFAULT_NETWORK, interface=f"eth{number}")
                 for number in range(len(assigned.endpoints) + 1)
             ]
+
+            async def apply(whole: ContainerRecord) -> None:
+                try:
+                    record = _with_networks(before.record, await self._addressed(whole, own))
+                    await self._reconnect(replace(before, record=record))
+                finally:  # if it failed, its address is free again
+                    await self._overlays.keep(task, self.networks_of(task))
+
             whole = _with_networks(before.record, (*own, *self.networks_of(task)))
             whole = whole.changed(config=replace(whole.config, network=mode))
-            whole = self._networks.connected(whole, network, asked, swarm)
-            await self._networks.prepare(whole.config.attachments)
-            try:
-                record = _with_networks(before.record, await self._addressed(whole, own))
-                await self._reconnect(replace(before, record=record))
-            finally:  # if it failed, its address is free again
-                await self._overlays.keep(task, self.networks_of(task))
-        self._networks.tell("connect", network, record.changed(id=container.id))
+            yield Connecting(record=whole, is_up=True, apply=apply)
 
     async def _addressed(
         self, whole: ContainerRecord, own: Sequence[Attachment]

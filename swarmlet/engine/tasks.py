@@ -25,7 +25,6 @@ from swarmlet.engine.records import (
     BUILT_IN,
     BY_USER,
     DEFAULT_NETWORK,
-    Attachment,
     ContainerConfig,
     ContainerRecord,
     Ended,
@@ -80,6 +79,8 @@ class TaskController:
     #: Returns None for a container that is left from a swarm that this host is no longer in.
     describe: Callable[[str], TaskDetails | None] = lambda _: None
     is_in_swarm: Callable[[], bool] = lambda: False
+    #: The id and the name of this node.
+    node: Callable[[], tuple[str, str]] = lambda: ("", "")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -275,9 +276,8 @@ class TaskContainers:
             if is_asked:
                 raise container.refusal(f": `swarmlet service update` changes {what}")
 
-    async def connect(self, container: TaskContainer, network: str, asked: Attachment) -> None:
+    def check_connect(self, container: TaskContainer, network: str) -> None:
         self._check_network(container, network, "--network-add` connects")
-        await self._overrides.connect(task_of(container.id), container.record, network, asked)
 
     async def disconnect(self, container: TaskContainer, network: str) -> None:
         task, network = task_of(container.id), self._network_id(container, network)

@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 
 from swarmlet.agent import taskconfig
-from swarmlet.api.containers.lookup import Found
 from swarmlet.api.convert.containers import (
     ROWS_OF_A_RANGE,
     Around,
@@ -29,6 +28,7 @@ from swarmlet.engine import spec as building
 from swarmlet.engine.container import Container, Phase
 from swarmlet.engine.devices import HostDevices
 from swarmlet.engine.hostfiles import HostFiles
+from swarmlet.engine.lookup import Found
 from swarmlet.engine.records import Attachment, ContainerConfig, ContainerRecord
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import Desired, NodeId, ServiceId, TaskId

@@ -56,7 +56,7 @@ async def test_stats_of_one_container_work_out_no_ids_of_other_tasks(
         supervisor.add(id_[0], f"web.1.{id_[0]}", id_=id_)
         supervisor.end(id_, 1)
     keying = Mock(wraps=with_key)
-    monkeypatch.setattr("swarmlet.api.containers.lookup.with_key", keying)
+    monkeypatch.setattr("swarmlet.engine.lookup.with_key", keying)
     await api.call("GET", "/containers/a.0/stats?stream=0&shortids=1")
     keying.assert_called_once_with("a.0")
 

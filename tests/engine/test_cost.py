@@ -9,7 +9,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.api.containers import lookup
 from swarmlet.api.containers.queries import container_counts
 from swarmlet.engine import recordfiles
 from swarmlet.engine.lifecycle import Stage
@@ -53,8 +52,8 @@ async def test_ps_and_info_describe_no_stopped_container(tmp_path, monkeypatch):
     async with open_engine(tmp_path) as (engine, _images, _nursery):
         await engine.create(CONFIG, name="one")
         node = Mock(engine=engine, supervisor=Mock(containers={}))
-        described = count(monkeypatch, lookup, "_by_hand")
-        assert lookup.all_containers(node, stopped=False) == []
+        described = count(monkeypatch, engine.lookup, "_standalone")
+        assert not list(engine.lookup.each(stopped=False))
         assert container_counts(node)["ContainersStopped"] == 1
         assert described.call_count == 0
 
@@ -64,10 +63,10 @@ async def test_finding_one_container_describes_no_other(tmp_path, monkeypatch):
         one, _ = [await engine.create(CONFIG, name=name) for name in ("one", "two")]
         # Its `containers` cannot be gone through.
         supervisor = Mock(state_of=lambda _: None, beginning_with=lambda _: [])
-        node = Mock(engine=engine, supervisor=supervisor)
-        described = count(monkeypatch, lookup, "_by_hand")
+        monkeypatch.setattr(engine.lookup, "_supervisor", supervisor)
+        described = count(monkeypatch, engine.lookup, "_standalone")
         for reference in (one.id, one.id[:12], "one"):
-            assert lookup.find_container(node, reference).container is one
+            assert engine.lookup.find(reference).container is one
         assert described.call_count == 3
 
 

@@ -10,7 +10,7 @@ from functools import partial
 import trio
 
 from swarmlet.api.containers.logoptions import LogOptions, write_entries
-from swarmlet.api.containers.lookup import Found, find_container, tell
+from swarmlet.api.containers.lookup import find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.containers.streams import Wanted, carry, read_keys
 from swarmlet.api.http.call import Call, Route
@@ -18,6 +18,7 @@ from swarmlet.api.http.rights import Right
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.engine.container import Attacher
 from swarmlet.engine.errors import NoSuch
+from swarmlet.engine.lookup import Found
 from swarmlet.http.exchange import Answer, ApiError, RawStream, Upgraded
 from swarmlet.http.websocket import WebSocketStream, accept
 from swarmlet.runtime.failures import RuntimeFailure

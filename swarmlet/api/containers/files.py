@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from swarmlet.api.backend import LocalNode
-from swarmlet.api.containers.lookup import Found, find_container, tell
+from swarmlet.api.containers.lookup import find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.commit import with_given
 from swarmlet.api.host.images import read_asked_name, tell_of_image
@@ -23,6 +23,7 @@ from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
 from swarmlet.engine.errors import NoSuch
 from swarmlet.engine.files.rootfs import Subject
+from swarmlet.engine.lookup import Found
 from swarmlet.engine.spec import as_image
 from swarmlet.engine.tasks import AnyContainer
 from swarmlet.http.exchange import (

@@ -7,15 +7,12 @@ the rest is refused with the command that does it.
 
 from __future__ import annotations
 
-from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 
 import trio
 
-from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.execs import terminal_size
-from swarmlet.api.containers.lookup import Found, find_container, tell
+from swarmlet.api.containers.lookup import find_container, tell
 from swarmlet.api.containers.recreate import forget_given_macs
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.containers import write_host_config
@@ -35,19 +32,17 @@ from swarmlet.api.http.rights import Right
 from swarmlet.engine.errors import NoSuch, not_running
 from swarmlet.engine.images import choose_image, platform_notices
 from swarmlet.engine.logoptions import SCHEMES
+from swarmlet.engine.lookup import Found
 from swarmlet.engine.records import (
     HOST_NETWORK,
     NO_NETWORK,
-    OF_CONTAINER,
     ContainerConfig,
     MountKind,
 )
-from swarmlet.engine.start import lent
 from swarmlet.engine.tasks import AnyContainer
 from swarmlet.engine.volumes.mounts import pinning_notices, propagation_notices
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.fields.values import plain_path
 from swarmlet.http.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.manifest import Platform
@@ -55,51 +50,6 @@ from swarmlet.runtime.external.programs import notices
 from swarmlet.runtime.spec import signal_number
 from swarmlet.util.waiting import Turns
 lazy from swarmlet.api.containers.logservers import server_notices
-
-# Containers run by hand beside a task: in its namespaces to debug it, or with its volumes.
-#
-# The engine knows only its own containers by name, and no mounts of tasks.
-
-
-def with_tasks_found(node: LocalNode, config: ContainerConfig) -> ContainerConfig:
-    """Return *config* with whole ids for the tasks that it names, and with the mounts they lend.
-
-    Raises Invalid, Ambiguous.
-    """
-
-    def whole(mode: str) -> str:
-        other = mode.removeprefix(OF_CONTAINER)
-        task = _task(node, other) if other != mode else None
-        return f"{OF_CONTAINER}{task.id}" if task else mode
-
-    mounts, lenders = list(config.mounts), []
-    for text in config.volumes_from:
-        if (task := _task(node, text.partition(":")[0])) is None:
-            lenders.append(text)
-            continue
-        taken = {plain_path(point.target) for point in mounts}
-        mounts += (
-            point
-            for point in lent(task.config.mounts, text)
-            if point.kind is not MountKind.TMPFS and plain_path(point.target) not in taken
-        )
-    return replace(
-        config,
-        network=whole(config.network),
-        ipc=whole(config.ipc),
-        pid=whole(config.pid),
-        time=whole(config.time),
-        mounts=tuple(mounts),
-        volumes_from=tuple(lenders),
-    )
-
-
-def _task(node: LocalNode, reference: str) -> Found | None:
-    with suppress(NoSuch):
-        found = find_container(node, reference)
-        return found if found.task else None
-    return None
-
 
 #: Longest that `stop` may wait for a container: more is for ever.
 GRACE_MAX = 100_000_000
@@ -125,7 +75,7 @@ async def create_container(call: Call) -> Answer:
     query = call.request.query
     body = await call.request.body.json()
     forget_given_macs(call.node, body)
-    config = with_tasks_found(call.node, await _read_config(call, body))
+    config = call.node.engine.lookup.with_tasks_found(await _read_config(call, body))
     if not call.request.is_of_own_cli:  # whose containers look like those of `docker run`
         config = with_empty_as_sent(config, body)
     platform, images = read_asked_platform(call), call.node.images

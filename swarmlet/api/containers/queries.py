@@ -19,13 +19,7 @@ from swarmlet.api.containers.logoptions import (
     write_entries,
     write_runs,
 )
-from swarmlet.api.containers.lookup import (
-    Found,
-    all_phases,
-    containers_in_turns,
-    find_container,
-    keyed_ids,
-)
+from swarmlet.api.containers.lookup import containers_in_turns, find_container
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.containers import (
     Around,
@@ -48,9 +42,18 @@ from swarmlet.api.http.filters import (
 from swarmlet.api.http.rights import Right
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.engine.errors import NoSuch
+from swarmlet.engine.lookup import Found
 from swarmlet.engine.networks.ports import parse_exposed
-from swarmlet.engine.records import BUILT_IN_IDS, Attachment
-from swarmlet.engine.taskids import TASK_ID, attempt_of, is_by_key, sidecar_of, undotted, with_key
+from swarmlet.engine.records import BUILT_IN_IDS
+from swarmlet.engine.taskids import (
+    TASK_ID,
+    attempt_of,
+    is_by_key,
+    sidecar_of,
+    task_of,
+    undotted,
+    with_key,
+)
 from swarmlet.http.exchange import (
     Answer,
     ApiError,
@@ -65,7 +68,6 @@ from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import NotFound
-from swarmlet.network.assigned import is_off_network
 from swarmlet.runtime.logs.entries import Entries
 from swarmlet.runtime.logs.follow import LogCut
 from swarmlet.runtime.rootfs import Place, upper_of
@@ -121,7 +123,7 @@ async def list_containers(call: Call) -> Answer:
     ]
     listed = listed_ids(call) if wants_all else {}
     if "id" in filters:
-        keyed = keyed_ids(node) if wants_all else {}
+        keyed = node.engine.lookup.keyed_ids() if wants_all else {}
         # As with Docker an empty id is nobody's: `rm -f $(ps -qf id=$UNSET)` must not take all.
         ids = tuple(form for one in filter(None, filters["id"]) for form in (one, undotted(one)))
         containers = [
@@ -140,10 +142,10 @@ async def list_containers(call: Call) -> Answer:
     )
 
 
-def listed_ids(call: Call, task: str = "") -> dict[str, str]:
+def listed_ids(call: Call, beside: str = "") -> dict[str, str]:
     """keyed_ids() for a client that cuts ids short, as only command lines do; else none."""
     cuts_ids = call.request.is_of_docker_cli or call.request.query.flag("shortids")
-    return keyed_ids(call.node, task) if cuts_ids else {}
+    return call.node.engine.lookup.keyed_ids(beside) if cuts_ids else {}
 
 
 def _link_names(node: LocalNode) -> dict[str, list[str]]:
@@ -169,7 +171,7 @@ async def inspect_container(call: Call) -> Answer:
     found = find_container(call.node, reference := call.params["id"])
     document = await write_found(call, found)
     # Tools store the answer by its short id, where it would displace the task's latest container.
-    if found.task and is_by_key(reference, found.id):
+    if is_by_key(reference, found.id):
         document["Id"] = with_key(found.id)
     return json_response(document)
 
@@ -188,7 +190,7 @@ async def inspect_as_docker(call: Call) -> Answer:
     tries_each_kind = call.request.is_of_docker_cli
     if tries_each_kind and TASK.fullmatch(reference):
         with suppress(NoSuch):
-            if not find_container(call.node, reference).task:
+            if task_of(find_container(call.node, reference).id) != reference:
                 return await INSPECT(call)
         raise NoSuch("container", reference)
     return await INSPECT(call)
@@ -244,14 +246,7 @@ def around_of(node: LocalNode) -> Around:
         image_of=cache(partial(_image_of, node.images)),
         ids_of=cache(partial(_ids_of, node.images)),
         manifest_of=cache(partial(_manifest_of, node.images)),
-        has_lost=partial(_has_lost, node),
     )
-
-
-def _has_lost(node: LocalNode, container: str, has: Attachment) -> bool:
-    host = node.engine.network
-    # Before its first topology, a daemon that starts may not have read its assignment.
-    return is_off_network(host.assignment, container, has) and host.topology is not None
 
 
 def _manifest_of(images: ImageStore, digest: str) -> dict[str, Any] | None:
@@ -398,7 +393,7 @@ def _asked(options: LogOptions) -> dict[str, Any]:
 
 def container_counts(node: LocalNode) -> dict[str, Any]:
     """Docker's counts of `info`."""
-    states = list(map(str, all_phases(node)))
+    states = list(map(str, node.engine.lookup.phases()))
     running, paused = states.count("running"), states.count("paused")
     return {
         "Containers": len(states),
@@ -472,7 +467,7 @@ def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
         and matches_exactly(filters, "health", health_of(found))
         and matches_labels(filters, "label", found.config.labels)
         and matches_labels(filters, "annotation", found.config.annotations)
-        and ("is-task" not in filters or wants_true(filters, "is-task") is bool(found.task))
+        and ("is-task" not in filters or wants_true(filters, "is-task") is bool(found.record.task))
     )
 
 

@@ -12,13 +12,14 @@ from typing import Any
 
 import trio
 
-from swarmlet.api.containers.lookup import Found, containers_in_turns, find_container, tell
+from swarmlet.api.containers.lookup import containers_in_turns, find_container, tell
 from swarmlet.api.containers.queries import listed_ids
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.stats import write_stats
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
 from swarmlet.engine.errors import NoSuch, not_running
+from swarmlet.engine.lookup import Found
 from swarmlet.engine.usage import Reading, sample
 from swarmlet.http.exchange import (
     Answer,
@@ -118,7 +119,7 @@ async def container_stats(call: Call) -> Answer:
     once = call.request.query.flag("one-shot")
     if stream and once:  # the client would wait for the end of a stream
         raise ApiError(400, "cannot have stream=true and one-shot=true; add stream=false")
-    listed = listed_ids(call, found.task) if found.task and not found.runs else {}
+    listed = {} if found.runs else listed_ids(call, found.id)
     id_ = listed.get(found.id, found.id)
     began = trio.current_time()
     first = await _read(call, found)

@@ -9,16 +9,16 @@ from dataclasses import replace
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
-from swarmlet.api.containers.lookup import Found
 from swarmlet.api.convert.devices import write_devices
-from swarmlet.api.convert.hostconfigspelling import DISABLED, as_of_task, write_bindings
+from swarmlet.api.convert.hostconfigspelling import DISABLED, write_bindings
 from swarmlet.api.convert.images import write_graph_driver
 from swarmlet.api.convert.mounts import write_binds, write_mounts, write_points, write_tmpfs
 from swarmlet.api.convert.options import write_options
 from swarmlet.docker.times import nanoseconds, nanoseconds_at, timestamp
 from swarmlet.docker.units import human_age
 from swarmlet.engine.container import Phase
-from swarmlet.engine.networks.addressing import has_own_network, names_of
+from swarmlet.engine.lookup import Found
+from swarmlet.engine.networks.addressing import names_of
 from swarmlet.engine.networks.ports import parse_exposed, shown_ports
 from swarmlet.engine.records import (
     BUILT_IN_IDS,
@@ -31,7 +31,6 @@ from swarmlet.engine.records import (
     Health,
     LocalNetwork,
 )
-from swarmlet.engine.taskids import TASK_NAME, sidecar_of
 from swarmlet.fields.reader import without_empty
 from swarmlet.model.networkoptions import IPVLAN
 from swarmlet.model.subnets import length_of
@@ -69,8 +68,6 @@ class Around:
     manifest_of: Callable[[str], dict[str, Any] | None] = lambda _: None
     #: the ids of what a name means now, one for each platform
     ids_of: Callable[[str], Collection[str]] = lambda _: ()
-    #: whether the container of this id, run by hand, has lost that address in the swarm
-    has_lost: Callable[[str, Attachment], bool] = lambda *_: False
 
 
 def command_text(words: Iterable[str]) -> str:
@@ -82,7 +79,7 @@ def write_row(container: Found, around: Around, aliases: Iterable[str] = ()) -> 
     """A row of `docker ps`. *aliases* are its names in containers with a `--link` to it."""
     record, config = container.record, container.config
     is_renamed = (
-        not container.task
+        not container.keeps_image_name
         and around.image_of(config.image) != record.image
         and record.image_id not in around.ids_of(config.image)
     )
@@ -157,7 +154,6 @@ def write_container(
     record, config = container.record, container.config
     folder = log_path.rpartition("/")[0] if container.state is not None else ""
     has_log = folder or record.started_at  # else a bind of it would put a folder in its place
-    host = write_host_config(record)
     return {
         "Id": record.id,
         "Created": timestamp(record.created_at),
@@ -177,7 +173,7 @@ def write_container(
         "ProcessLabel": "",
         "AppArmorProfile": _profile_of(container),
         "ExecIDs": execs or None,
-        "HostConfig": as_of_task(host) if container.task else host,
+        "HostConfig": write_host_config(record),
         "GraphDriver": write_graph_driver(layers, work),
         "Mounts": write_points(config.mounts, around.volumes),
         "Config": _write_config(container),
@@ -420,8 +416,7 @@ def write_endpoints(container: Found, around: Around) -> dict[str, Any]:
     for attachment in container.config.attachments:
         network = around.networks.get(attachment.network)
         name, has = _name_of(attachment, around), attachment
-        # Its record keeps the address, to ask for it again; another container may have it now.
-        if not container.task and around.has_lost(container.id, attachment):
+        if attachment in container.lost:
             has = replace(attachment, address="", address_ipv6="", mac="")
         found[name] = _write_endpoint(container, has, network, around)
     return found
@@ -493,31 +488,15 @@ def _write_endpoint(
         "GlobalIPv6PrefixLen": int(length_ipv6 or 0) if own_ipv6 else 0,
         "DNSNames": list(names_of(container.record, attachment))
         if network or attachment.swarm
-        else _names_of_task(container, attachment),
+        else (attachment.address and list(container.service_names)) or None,
     }
-
-
-def _names_of_task(container: Found, attachment: Attachment) -> list[str] | None:
-    """On a network of the swarm: the task's name, also after `rename`, its id and its host name."""
-    state = container.state
-    if not (container.task and state and attachment.address) or sidecar_of(container.id):
-        return None
-    name, host = state.spec.annotations.get(TASK_NAME, container.name), container.config.hostname
-    return list(dict.fromkeys(filter(None, (name, container.id[:SHORT_ID], host))))
-
-
-def _has_left_all_networks(container: Found) -> bool:
-    """A task has its way to the outside without any."""
-    config = container.config
-    has_none = all(a.network == NO_NETWORK for a in config.attachments)
-    return not container.task and has_own_network(config.network) and has_none
 
 
 def write_ports(container: Found, around: Around) -> dict[str, Any]:
     """NetworkSettings.Ports: what is exposed, and where it is published."""
     record = container.record
     has_none = record.config.network in (HOST_NETWORK, NO_NETWORK)
-    if not container.is_up or has_none or _has_left_all_networks(container):
+    if not container.is_up or has_none or container.has_left_networks:
         return {}
     found: dict[str, Any] = dict.fromkeys(record.config.exposed)
     for port in shown_ports(record, around.networks):
@@ -533,7 +512,7 @@ ROWS_OF_A_RANGE = 100
 
 def write_ports_row(container: Found, around: Around) -> list[dict[str, Any]]:
     record = container.record
-    if not (container.address or record.ports) or _has_left_all_networks(container):
+    if not (container.address or record.ports) or container.has_left_networks:
         return []
     rows: list[dict[str, Any]] = []
     published = set()

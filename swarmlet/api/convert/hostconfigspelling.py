@@ -60,12 +60,6 @@ def with_empty_as_sent(config: ContainerConfig, body: Any) -> ContainerConfig:
     return replace(config, as_written={**kept, **config.as_written})
 
 
-def as_of_task(host: dict[str, Any]) -> dict[str, Any]:
-    """Return the HostConfig *host* as Docker's swarm writes it for a task's container."""
-    unset = {name for name in USUALLY_EMPTY if not host[name]} - {"Ulimits", "PortBindings"}
-    return {**host, **dict.fromkeys(unset), "Isolation": "default"}
-
-
 def write_bindings(ports: Iterable[PortRequest]) -> Bindings:
     """HostConfig.PortBindings in our words."""
     bindings: Bindings = {}

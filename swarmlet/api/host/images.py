@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 import trio
 
 from swarmlet.api.backend import LocalNode, write_shared
-from swarmlet.api.containers.lookup import Found, users_of_images
+from swarmlet.api.containers.lookup import users_of_images
 from swarmlet.api.convert.images import (
     CONTAINER_FIELDS,
     NAMELESS,
@@ -31,6 +31,7 @@ from swarmlet.api.host.removedtasks import wait_departed
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.filters import Filters, matches_labels, parse_filters, wants_true
 from swarmlet.api.http.rights import Right
+from swarmlet.engine.lookup import Found
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import (
