@@ -434,21 +434,29 @@ class TaskWatcher:
                 await trio.sleep_forever()  # its bell has rung, and it is stopped without blame
             return f"unhealthy container ({said})"
 
-        async def follow() -> None:
-            fault = ""
-            try:
-                fault = await self.executor.watch(entry.main, find_fault)
-            except* NoSuchContainer:
-                logger.warning("container vanished id=%s", entry.container)
-            if not fault and self.sidecars.go_on(entry, task, entry.container):
-                await trio.sleep_forever()  # one may be in the middle of its start or its hook
+        news = partial(entry.wait_news, rung)
+        if not task.template.sidecars:  # in one nursery: each costs memory for every task
+            await self._watch(entry, find_fault, news)
+            return
 
-        waits: list[Callable[[], Awaitable[object]]] = [partial(entry.wait_news, rung)]
-        if not self.sidecars.go_on(entry, task, entry.container):
-            waits.append(follow)
-        if task.template.sidecars:
-            waits.append(partial(self.sidecars.keep, entry, task))
-        await wait_any(waits)
+        async def follow() -> None:
+            if not self.sidecars.go_on(entry, task, entry.container):
+                fault = await self._watch(entry, find_fault)
+                if fault or not self.sidecars.go_on(entry, task, entry.container):
+                    return
+            await trio.sleep_forever()  # a sidecar may be in the middle of its start or its hook
+
+        await wait_any([news, follow, partial(self.sidecars.keep, entry, task)])
+
+    async def _watch(
+        self, entry: LocalTask, find_fault: Callable[[], Awaitable[str]], until: Work | None = None
+    ) -> str:
+        fault = ""
+        try:
+            fault = await self.executor.watch(entry.main, find_fault, until)
+        except* NoSuchContainer:
+            logger.warning("container vanished id=%s", entry.container)
+        return fault
 
     async def _keep_checking(self, entry: LocalTask, task: TaskAssignment) -> str:
         while True:

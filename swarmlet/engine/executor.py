@@ -38,6 +38,7 @@ from swarmlet.model import Hook
 from swarmlet.runtime.spec import ContainerSpec
 from swarmlet.runtime.state import ContainerState, ExitStatus
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.waiting import wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -157,10 +158,16 @@ class Executor:
         probes = Probes(self.supervisor, state, run.gate, gate_changed)
         return await probes.follow(checks.template, until_unhealthy)
 
-    async def watch(self, run: Run, find_fault: Callable[[], Awaitable[str]]) -> str:
+    async def watch(
+        self,
+        run: Run,
+        find_fault: Callable[[], Awaitable[str]],
+        until: Callable[[], Awaitable[object]] | None = None,
+    ) -> str:
         """Return "" when the container has exited, or record and return a fault that comes first.
 
-        The owner then stops it, in the order that its other containers need.
+        The owner then stops it, in the order that its other containers need. The watch also ends
+        when *until* returns.
         """
         fault, id_ = "", run.container
 
@@ -169,12 +176,9 @@ class Executor:
             fault = await find_fault()
             logger.info("container unhealthy id=%s reason=%r", id_, fault)
             await self.blame(id_, fault)
-            nursery.cancel_scope.cancel()
 
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(record_fault)
-            await self.wait(id_)
-            nursery.cancel_scope.cancel()
+        waits: list[Callable[[], Awaitable[object]]] = [partial(self.wait, id_), record_fault]
+        await wait_any([*waits, until] if until else waits)
         return fault
 
     async def blame(self, id_: str, fault: str) -> None:

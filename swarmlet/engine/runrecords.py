@@ -36,9 +36,17 @@ FILE = "record"
 VOLATILE = ("checks", "grace_ends", "most_ports")
 PERSISTENT = ("cause", "earlier", "is_removed")
 
-_EMPTY = ContainerRecord(
-    id="", name="", created_at=0.0, config=ContainerConfig(image=""), image="", image_id=""
-)
+_NO_CONFIG = ContainerConfig(image="")
+
+
+def _record(id_: str, created_at: float, **fields: Any) -> ContainerRecord:
+    """Several times faster than changed(), which counts when a thousand tasks start."""
+    return ContainerRecord(
+        id=id_, name="", created_at=created_at, config=_NO_CONFIG, image="", image_id="", **fields
+    )
+
+
+_EMPTY = _record("", 0.0)
 
 
 class RunRecords:
@@ -58,7 +66,7 @@ class RunRecords:
     def begin(self, id_: str) -> None:
         """The container has just been created, so there is nothing to read."""
         if (state := self._supervisor.state_of(id_)) is not None:
-            self._known[id_] = _empty(state)
+            self._known[id_] = _record(id_, state.created_at)
         # The runtime removes some containers by itself, and forget() is not called for those.
         if len(self._known) > 2 * len(there := self._supervisor.containers):
             self._known = {key: record for key, record in self._known.items() if key in there}
@@ -81,7 +89,7 @@ class RunRecords:
     def expect(self, id_: str, **changes: object) -> None:
         """Change fields in memory alone. If what they say comes true, store() must follow."""
         if (record := self.of(id_)) is not _EMPTY:
-            self._known[id_] = record.changed(**changes)
+            self._known[id_] = _changed(record, changes)
 
     def expect_cause(self, id_: str, cause: Cause) -> None:
         """As expect(), unless the container is being ended for another cause already."""
@@ -92,7 +100,7 @@ class RunRecords:
         """Change VOLATILE fields, and write them to the run directory if they differ."""
         record = self.of(id_)
         if record is not _EMPTY and _fields(record, changes) != changes:
-            record = self._known[id_] = record.changed(**changes)
+            record = self._known[id_] = _changed(record, changes)
             path = Path(self._supervisor.table.place_of(id_).run, FILE)
             leave_note(path, _only(record, VOLATILE))
 
@@ -111,19 +119,19 @@ class RunRecords:
         found |= _read_fields(place.state, PERSISTENT, state)
         if state.status.running:  # then its removal was cut off
             found.pop("is_removed", None)
-        return _empty(state).changed(**found)
-
-
-def _empty(state: ContainerState) -> ContainerRecord:
-    return _EMPTY.changed(id=state.id, created_at=state.created_at)
+        return _record(state.id, state.created_at, **found)
 
 
 def _fields(record: ContainerRecord, names: Iterable[str]) -> dict[str, Any]:
     return {name: getattr(record, name) for name in names}
 
 
+def _changed(record: ContainerRecord, changes: dict[str, object]) -> ContainerRecord:
+    return _record(record.id, record.created_at, **_fields(record, VOLATILE + PERSISTENT) | changes)
+
+
 def _only(record: ContainerRecord, names: Iterable[str]) -> ContainerRecord:
-    return _EMPTY.changed(**_fields(record, ("id", "created_at", *names)))
+    return _record(record.id, record.created_at, **_fields(record, names))
 
 
 def _read_fields(directory: str, names: Iterable[str], state: ContainerState) -> dict[str, Any]:
