@@ -268,8 +268,8 @@ class FakeNode:
         self.engine.publish = self.events.tell
         self.engine.tasks.controller = TaskController(
             describe=self.task_container,
-            note_end_by_hand=self.note_end_by_hand,
             is_in_swarm=lambda: self.status.in_swarm,
+            node=lambda: (self.status.node_id, self.status.name),
         )
 
     @property
@@ -351,9 +351,6 @@ class FakeNode:
             specs = (service.spec, service.previous_spec)
             names += [spec.task.container.image for spec in specs if spec is not None]
         return {Digest(name.partition("@")[2]) for name in names if "@" in name}
-
-    def note_end_by_hand(self, container: str) -> None:
-        self.ended_by_hand = container
 
     def task_container(self, container: str) -> TaskDetails | None:
         return next((c for c in self.containers.values() if c.container == container), None)
