@@ -66,9 +66,12 @@ def apply(
             if budget.is_spent:
                 raise Failure(str(exc.finding)) from None
             findings.add(exc.finding)
-    surveys = survey_manifests(
-        app.client, documents, findings, namespace, prune=prune, note=progress
-    )
+    try:
+        surveys = survey_manifests(
+            app.client, documents, findings, namespace, prune=prune, note=progress
+        )
+    except Unreadable as exc:
+        raise Failure(str(exc.finding)) from None
     options["no_build"] = True
     deployments = [ShownDeployment(app, one.stack, one.changes, options) for one in surveys]
     for deployment in deployments:  # all namespaces are checked before the first one changes

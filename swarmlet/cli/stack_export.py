@@ -9,7 +9,7 @@ from swarmlet.cli.app import App, Failure, progress
 from swarmlet.stack.compose.export import write_compose
 from swarmlet.stack.compose.interpolation import escaped
 from swarmlet.stack.compose.translate import Stack, read_text
-from swarmlet.stack.document import Findings
+from swarmlet.stack.document import Findings, Unreadable
 from swarmlet.stack.exportnote import SECTION
 from swarmlet.stack.kubernetes.export import write_manifests
 from swarmlet.stack.kubernetes.manifests import read_manifests
@@ -33,7 +33,11 @@ def export_stack(app: App, name: str, output: str, form: str) -> None:
     for row in services.values():  # it names objects that the exported file does not have
         take_origins(row["Spec"])
     write, read = FORMS[form]
-    text = write(name, services, present)
+    try:
+        text = write(name, services, present)
+        again = read(app, name, text)
+    except Unreadable as exc:
+        raise Failure(f"the file could not be deployed: {exc}; export single services") from None
     if output == "-":
         sys.stdout.write(text)
     else:
@@ -42,7 +46,7 @@ def export_stack(app: App, name: str, output: str, form: str) -> None:
                 file.write(text)
         except OSError as exc:
             raise Failure(f"{output}: {exc.strerror}") from None
-    for line in find_lost(app, read(app, name, text)):
+    for line in find_lost(app, again):
         progress(f"not in the file: {line}")
 
 

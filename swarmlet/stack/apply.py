@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 import secrets
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from swarmlet.client.sync import Client, Refused
@@ -124,6 +124,7 @@ class Deployment:
         self._changes = {(change.kind, change.name): change for change in changes}
         self._hooks = hooks
         self._resolve_image = resolve_image
+        self._built = {tagged(one) for build in stack.builds.values() for one in build["names"]}
         self._has_changed = False
         self._warned: set[str] = set()
         #: The services whose tasks this deployment has created or updated.
@@ -256,10 +257,11 @@ class Deployment:
 
     def bindings(self) -> Iterator[str]:
         """Say which of the new and changed services will stay on the nodes that have their data."""
+        volumes_of = cache(self._volumes_of)
         for name, spec in self._stack.services.items():
             if self._changes["service", name].verb != KEEP:
                 images = (container["Image"] for container in all_containers(spec))
-                declared = [path for image in images for path in self._volumes_of(image)]
+                declared = [path for image in images for path in volumes_of(image)]
                 if volumes := binding_volumes(spec, declared):
                     yield f"service {name}: each replica is bound to its node by {volumes}"
 
@@ -393,10 +395,9 @@ class Deployment:
 
     def _built_in(self, spec: dict[str, Any]) -> list[dict[str, Any]]:
         """The containers of *spec* whose images the stack builds, also for another service."""
-        names = {tagged(image) for build in self._stack.builds.values() for image in build["names"]}
         images = (one["Image"] for one in all_containers(self._stack.services[spec["Name"]]))
         pairs = zip(all_containers(spec), images, strict=True)
-        return [container for container, image in pairs if image in names]
+        return [container for container, image in pairs if image in self._built]
 
     def _resolution(
         self, spec: dict[str, Any], *, pins: bool = True

@@ -156,6 +156,9 @@ class Unreadable(Exception):
 #: variables and `extends` each let ten lines ask for billions.
 VALUES_MAX = 500_000
 CHARACTERS_MAX = 64 << 20
+#: Characters of one value with its variables filled in. No config or service can be larger.
+LENGTH_MAX = 1 << 20
+TOO_LONG = f"is longer than {LENGTH_MAX:,} characters once its variables are filled in"
 #: How many files may include each other in a row, and how many services refer to each other.
 CHAIN_MAX = 50
 

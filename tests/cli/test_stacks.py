@@ -719,3 +719,18 @@ def test_a_certificate_that_https_needs_and_cannot_use_is_refused(shell: Shell) 
     assert is_refused(DEPLOYMENT, PAGE, FRONT, ingress, secret(other))
     apply(shell, DEPLOYMENT, PAGE, FRONT, ingress, secret(key))
     assert is_refused(secret(other))
+
+
+@pytest.mark.parametrize(
+    ("doublings", "copies", "words"), [(22, 0, "is longer than 1,048,576"), (18, 500, "64 MiB")]
+)
+def test_variables_of_a_pod_cannot_multiply(
+    shell: Shell, doublings: int, copies: int, words: str
+) -> None:
+    env = [{"name": "A", "value": "x"}, *[{"name": "A", "value": "$(A)$(A)"}] * doublings]
+    env += [{"name": f"B{n}", "value": "$(A)"} for n in range(copies)]
+    spec = {"containers": [{"name": "a", "image": "a", "env": env}]}
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": spec}
+    Path("pod.json").write_text(json.dumps(pod))
+    code, _, said = shell.type("swarmlet apply --plan -f pod.json")
+    assert (code, len(said.splitlines()), words in said) == (1, 1, True)

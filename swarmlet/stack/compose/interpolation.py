@@ -10,12 +10,20 @@ from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import Any
 
-from swarmlet.stack.document import Budget, Findings, Items, Map, Path, Place, Spot, text_of
+from swarmlet.stack.document import (
+    LENGTH_MAX,
+    TOO_LONG,
+    Budget,
+    Findings,
+    Items,
+    Map,
+    Path,
+    Place,
+    Spot,
+    text_of,
+)
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
-#: Characters of one value with its variables filled in. No config or service can be larger.
-LENGTH_MAX = 1 << 20
-TOO_LONG = f"is longer than {LENGTH_MAX:,} characters once its variables are filled in"
 NESTING_MAX = 50
 DOLLAR, DOLLAR_OR_BRACE = re.compile(r"\$"), re.compile(r"[${}]")
 #: Blank lines and comments of an env file.

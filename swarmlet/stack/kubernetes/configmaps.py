@@ -18,7 +18,7 @@ from typing import Any
 from swarmlet.model import CERTIFICATE, CONTAINER_NAME, NAMESPACE
 from swarmlet.model.validation import NAME
 from swarmlet.stack.compose.container import encode
-from swarmlet.stack.document import Spot
+from swarmlet.stack.document import Budget, Spot
 from swarmlet.stack.labels import first_name, labelled, scoped
 from swarmlet.util.records import dataclass
 
@@ -95,6 +95,8 @@ class Known:
     kept: dict[str, None] = field(default_factory=dict)
     #: kind, namespace, name -> the config or secret of the swarm that it stands for (exportnote.py)
     placed: Mapping[tuple[str, str, str], Mapping[str, Any]] = frozendict()
+    #: Counts the variables of all containers, which may multiply.
+    budget: Budget = field(default_factory=Budget)
 
     def as_it_runs(self, container: Spot) -> Mapping[str, Any]:
         """The ContainerSpec that *container* of the workload has in the swarm; empty if none."""

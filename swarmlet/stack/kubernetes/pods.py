@@ -14,7 +14,7 @@ from swarmlet.docker.parsing import NANOSECONDS
 from swarmlet.model import ACCESS, ALL, CONTAINER_NAME, ORDINAL, TEMPLATED
 from swarmlet.model.secretenv import NO_FILE, placeholder
 from swarmlet.model.specs import IMAGE_USER, INITIAL_DELAY
-from swarmlet.stack.document import Spot
+from swarmlet.stack.document import LENGTH_MAX, TOO_LONG, Budget, Spot, Unreadable, path_text
 from swarmlet.stack.kubernetes.configmaps import Known
 from swarmlet.stack.kubernetes.placement import read_placement
 from swarmlet.stack.kubernetes.probes import LIVENESS, PROBES, read_hooks, read_probe
@@ -91,6 +91,7 @@ def environment(
             else:
                 target = f"{NO_FILE}{quote(name)}/{quote(key)}"
                 secrets[target], texts[key] = files[key], placeholder(target)
+        known.budget.spend(reference.place, len(texts), sum(map(len, texts.values())))
         return texts
 
     for source in one.at("envFrom").each():
@@ -101,7 +102,9 @@ def environment(
     for variable in one.at("env").each():
         name, source = variable.at("name").text(), variable.at("valueFrom")
         if not source:
-            found[name] = expand(literal(variable.at("value").text()), found)
+            found[name] = expand(
+                literal(variable.at("value").text()), found, variable, known.budget
+            )
             continue
         for key, kind in (("configMapKeyRef", "ConfigMap"), ("secretKeyRef", "Secret")):
             if reference := source.at(key):
@@ -149,13 +152,21 @@ def literal(text: str) -> str:
     return text.replace("{{", '{{"{{"}}')
 
 
-def expand(text: str, env: Mapping[str, str]) -> str:
-    """$(NAME) of what is known; $$ is a dollar."""
-    return re.sub(
-        r"\$\$|\$\(([-._a-zA-Z0-9]+)\)",
-        lambda m: "$" if m[0] == "$$" else env.get(m[1], m[0]),
-        text,
-    )
+def expand(text: str, env: Mapping[str, str], spot: Spot, budget: Budget) -> str:
+    """$(NAME) of what is known; $$ is a dollar. Raises Unreadable if the result is too long."""
+    length = len(text)
+
+    def value(match: re.Match[str]) -> str:
+        nonlocal length
+        found = "$" if match[0] == "$$" else env.get(match[1], match[0])
+        length += len(found) - len(match[0])
+        if length > LENGTH_MAX:
+            raise Unreadable(spot.place, TOO_LONG, path_text(spot.path))
+        return found
+
+    made = re.sub(r"\$\$|\$\(([-._a-zA-Z0-9]+)\)", value, text)
+    budget.spend(spot.place, 0, max(length - len(text), 0))
+    return made
 
 
 Document = dict[str, Any]
@@ -205,7 +216,9 @@ def write_task(
         is_said = pull in PULLS and pull != usual  # the usual one means what no policy does
         own: Document = {"PullPolicy": PULLS[pull]} if is_said else {}
         own |= read_hooks(one)
-        own |= {key: check for key, word in PROBES.items() if (check := _probe(one, word))}
+        own |= {
+            key: check for key, word in PROBES.items() if (check := _probe(one, word, known.budget))
+        }
         own |= _devices(one, pod) | _apparmor(one, pod)
         own |= {"Privileged": True} if one.at("securityContext", "privileged").flag() else {}
         own |= {key: "host" for key in ("Pid", "Ipc") if pod.at(f"host{key.upper()}").flag()}
@@ -239,13 +252,13 @@ def write_task(
     return task, own
 
 
-def _probe(one: Spot, key: str) -> Document | None:
+def _probe(one: Spot, key: str, budget: Budget) -> Document | None:
     """Its command may name the variables whose values stand in the container's `env`."""
     check = read_probe(one, key)
     if check and check["Test"][0] == "CMD":
         written = (v for v in one.at("env").each() if not v.at("valueFrom"))
         env = {v.at("name").text(): v.at("value").text() for v in written}
-        check["Test"] = [expand(word, env) for word in check["Test"]]
+        check["Test"] = [expand(word, env, one, budget) for word in check["Test"]]
     return check
 
 
@@ -262,14 +275,20 @@ def _container(
     command, args = one.at("command").texts(), one.at("args").texts()
     plain = {name: value for name, value in env.items() if "{{" not in value}
     # What a task alone knows of itself, as its address, is a template.
-    is_templated = any(expand(t, plain) != expand(t, env) for t in (*command, *args))
+    is_templated = any(
+        expand(t, plain, one, known.budget) != expand(t, env, one, known.budget)
+        for t in (*command, *args)
+    )
 
     def expanded(texts: list[str]) -> list[str]:
-        return [expand(literal(text) if is_templated else text, env) for text in texts]
+        return [
+            expand(literal(text) if is_templated else text, env, one, known.budget)
+            for text in texts
+        ]
 
     own, shared = one.at("securityContext"), pod.at("securityContext")
     user = _user(own, shared, known.as_it_runs(one).get("User", ""))
-    liveness = _probe(one, LIVENESS) or {"Test": ["NONE"]}  # never that of the image
+    liveness = _probe(one, LIVENESS, known.budget) or {"Test": ["NONE"]}  # never that of the image
     notes = {
         TEMPLATED: is_templated,
         IMAGE_USER: user.startswith(":"),
