@@ -33,7 +33,7 @@ from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.model import HOST_GATEWAY, PortConfig, TaskTemplate, Ulimit
 from swarmlet.model.networkoptions import takes_ipv6
 from swarmlet.model.podnames import DOMAIN
-from swarmlet.model.specs import IMAGE_USER
+from swarmlet.model.specs import IMAGE_USER, INITIAL_DELAY
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import (
     APPARMOR_PROFILE,
@@ -220,7 +220,11 @@ def build(record: ContainerRecord, around: SpecInputs) -> runtime.ContainerSpec:
         stop_signal=config.stop_signal or "SIGTERM",
         stop_grace=STOP_GRACE if config.stop_grace is None else config.stop_grace,
         log=log_of(replace(record, id=around.container_id or record.id), around.host_name),
-        annotations={**around.annotations, **config.annotations},
+        annotations={
+            **around.annotations,
+            **config.annotations,
+            **({INITIAL_DELAY: ""} if INITIAL_DELAY in config.labels else {}),
+        },
         runtime=around.runtime,
         cgroup_parent=config.cgroup_parent,
         udp_ports=_udp_ports(config, around) if around.runtime in MACHINES else (),

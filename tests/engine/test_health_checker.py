@@ -24,6 +24,7 @@ from swarmlet.engine.health.probes import Gate, Probes
 from swarmlet.engine.hooks import run_hooks
 from swarmlet.engine.records import Health
 from swarmlet.model import ContainerTemplate, Healthcheck, Hook
+from swarmlet.model.specs import INITIAL_DELAY
 from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
@@ -325,6 +326,22 @@ async def test_a_pause_fails_no_health_check(
         nursery.start_soon(supervisor.pause, at, seconds)
         found = [(await anext(watching)).health for _ in range(2)]
     assert found == [Health.HEALTHY, Health.UNHEALTHY]
+
+
+@pytest.mark.parametrize(("annotations", "checks"), [({}, 2), ({INITIAL_DELAY: ""}, 4)])
+async def test_a_success_does_not_end_the_initial_delay_of_a_liveness_probe(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, annotations, checks: int
+) -> None:
+    supervisor: Any = Pausing(monkeypatch, 0, 1, 1, 1)
+    monkeypatch.setattr(ContainerState, "seconds_up", 0.0)
+    check = Healthcheck(
+        test=("CMD", "true"), interval=30, timeout=10, retries=1, start_period=100, start_interval=5
+    )
+    usual = supervisor.state.spec
+    spec = ContainerSpec(process=usual.process, root=usual.root, annotations=annotations)
+    async with aclosing(watch_health(supervisor, "c", spec, check)) as watching:
+        found = [(await anext(watching)).health for _ in range(checks)]
+    assert found == [*[Health.HEALTHY] * (checks - 1), Health.UNHEALTHY]
 
 
 async def test_a_pause_takes_no_time_from_the_start_check(

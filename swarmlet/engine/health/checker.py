@@ -30,6 +30,7 @@ from swarmlet.engine.health.urls import ask_url
 from swarmlet.engine.records import Health
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import Healthcheck
+from swarmlet.model.specs import INITIAL_DELAY
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.pids import is_same_process, read_stat
 from swarmlet.runtime.sessions import Session
@@ -171,21 +172,24 @@ async def watch_health(
     """Yield a verdict after each check, for ever. *check* has every time filled in.
 
     The start period is the container's: another daemon, or the end of a pause, begins none.
+    With the annotation INITIAL_DELAY no check that begins in it can fail, even after a success.
     *tell* gets the events of each command that is run.
     """
     state = supervisor.state_of(container)
     started = trio.current_time() - (state.seconds_up if state is not None else 0.0)
     health, starting, failures = Health.STARTING, True, 0
+    delay = check.start_period if INITIAL_DELAY in spec.annotations else 0.0
     while True:
         in_start_period = starting and trio.current_time() - started < check.start_period
         await trio.sleep(check.start_interval if in_start_period else check.interval)
         asked_at, state = time.time(), supervisor.state_of(container)
+        counts = not delay or trio.current_time() - started >= delay
         if (answer := await ask_unless_paused(supervisor, container, spec, check, tell)) is None:
             continue
         code, output = answer
         if code == 0:
             health, starting, failures = Health.HEALTHY, False, 0
-        elif not starting or trio.current_time() - started >= check.start_period:
+        elif counts and (not starting or trio.current_time() - started >= check.start_period):
             failures += 1
             health = Health.UNHEALTHY if failures >= check.retries else health
         yield Verdict(health, output, code, failures, asked_at, state.pauses if state else 0)
