@@ -8,9 +8,9 @@ daemon itself and is always there, in a swarm or out of it. Both raise ControlEr
 from __future__ import annotations
 
 import enum
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import IO, TYPE_CHECKING, Any, Protocol
 
 import trio
 
@@ -505,15 +505,15 @@ class LocalNode(Protocol):
 
     async def leave(self, *, force: bool) -> None: ...
 
-    async def backup(self, phrase: str) -> tuple[bytes, str]:
+    async def backup(self, phrase: str) -> tuple[Iterator[bytes], str]:
         """Return the swarm's state and this manager's identity, sealed with *phrase*.
 
         And why that state may be old, if it may.
         """
         ...
 
-    async def restore(self, data: bytes, phrase: str, *, listen: str, advertise: str) -> NodeId:
-        """Become the manager that made the backup *data*, with the state that it had."""
+    async def restore(self, file: IO[bytes], phrase: str, *, listen: str, advertise: str) -> NodeId:
+        """Become the manager that made the backup in *file*, which is read in a thread."""
         ...
 
     async def unlock(self, key: str) -> None:

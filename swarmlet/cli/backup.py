@@ -5,8 +5,10 @@ from __future__ import annotations
 import base64
 import json
 import sys
+from functools import partial
+from itertools import chain
 
-from swarmlet.cli.app import App, Misuse, emit
+from swarmlet.cli.app import App, Failure, Misuse, emit
 from swarmlet.cli.archives import write_archive
 from swarmlet.cli.common import confirm, prompt, read_password
 from swarmlet.cli.declare import File, argument, command, option, pass_app
@@ -15,6 +17,8 @@ from swarmlet.cli.swarm import ADVERTISE, LISTEN
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import IO, Any
+
+MAGIC = b"swarmlet-backup "
 
 _phrase_file = option(
     "--passphrase-file",
@@ -68,11 +72,13 @@ def restore(
 
     swarmlet restore site-2026-12-22.backup --advertise-addr 10.0.0.7
     """
+    if (magic := file.read(len(MAGIC))) != MAGIC:  # before a passphrase is asked for
+        raise Failure(f"{file.name} is not a file that `swarmlet backup` made")
     phrase = _passphrase(passphrase_file, new=False)
     pieces = app.client.stream(
         "POST",
         "/swarmlet/restore",
-        body=file.read(),
+        pieces=chain([magic], iter(partial(file.read, 1 << 18), b"")),
         query={"advertise": advertise_addr or None, "listen": listen_addr or None},
         headers={"X-Passphrase": base64.b64encode(phrase.encode()).decode()},
     )

@@ -407,9 +407,9 @@ def encode_snapshot(state: ClusterState) -> Iterator[bytes]:
     yield packer.bytes()
 
 
-def decode_snapshot_untrusted(data: bytes) -> ClusterState:
+def decode_snapshot_untrusted(pieces: Iterable[bytes]) -> ClusterState:
     """Raises BadMessage."""
-    *_, state = decode_snapshot_in_steps([data])
+    *_, state = decode_snapshot_in_steps(pieces)
     assert state is not None
     return state
 

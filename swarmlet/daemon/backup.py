@@ -4,9 +4,13 @@
 state as it was. Nodes that live on know it, and come back to it. It holds the keys of the cluster
 and all secrets, so a passphrase seals it.
 
-    swarmlet-backup 1
+    swarmlet-backup 2
     {"cluster": …, "node": …, "name": …, "at": …, "salt": …}
-    the sealed rest: a Content
+    frames, each a length of 4 bytes and a sealed piece: a Content, the state's pieces, an empty one
+
+Each seal covers the two lines and the frame's number, so a frame cannot be changed, moved or left
+out, and neither writer nor reader holds more than one piece. Format 1 has a single seal after the
+two lines, with the state in its Content.
 """
 
 from __future__ import annotations
@@ -15,10 +19,11 @@ import base64
 import json
 import os
 import time
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import asdict, replace
-from functools import partial
-from typing import TYPE_CHECKING
+from itertools import chain, count
+from typing import IO, TYPE_CHECKING
 
 import trio
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
@@ -56,8 +61,12 @@ from swarmlet.util.records import dataclass
 if TYPE_CHECKING:
     from swarmlet.daemon.node import Node
 
-MAGIC = b"swarmlet-backup 1\n"
+MAGIC, MAGIC_1 = b"swarmlet-backup 2\n", b"swarmlet-backup 1\n"
 HEAD_BYTES_MAX = 4096
+#: Of the state in one frame, and of a frame with its seal.
+PIECE_BYTES, FRAME_BYTES_MAX = 1 << 20, 2 << 20
+#: As much as a manager takes from its leader (raft/snapshots.py).
+STATE_BYTES_MAX = 1 << 30
 #: Scrypt's cost: a tenth of a second on a server, and 32 MiB.
 COST, BLOCK, LANES = 2**15, 8, 1
 #: Starts of the daemon, and entries of the log, that may have come between backup and restore.
@@ -81,7 +90,7 @@ class Content:
     node: str
     key: bytes  # the node's, PEM
     boot: int
-    state: bytes  # as in a snapshot of Raft's
+    state: bytes  # as in a snapshot of Raft's; empty in format 2, where frames follow
     schema: int
 
 
@@ -93,8 +102,8 @@ class Backup:
     state: ClusterState
 
 
-async def back_up(node: Node, name: str, phrase: str) -> tuple[bytes, str]:
-    """Return a backup of the manager *node*, and why it may be old, if it may."""
+async def back_up(node: Node, name: str, phrase: str) -> tuple[Iterator[bytes], str]:
+    """Return the pieces of a backup of the manager *node*, and why it may be old, if it may."""
     manager = node.manager
     assert manager is not None
     doubt = manager.fault or votes_missed_by(node)
@@ -103,23 +112,24 @@ async def back_up(node: Node, name: str, phrase: str) -> tuple[bytes, str]:
             await manager.wait_current()
         except NotLeader as exc:
             doubt = str(exc)
-    write = partial(
-        write_backup,
-        manager.store.state,
-        key=node.credentials.key,
-        node=node.id,
-        name=name,
-        boot=node.journal.number("boot"),
-        schema=SCHEMA,
-        phrase=phrase,
+    state = manager.store.state
+    size = await trio.to_thread.run_sync(lambda: sum(map(len, encode_snapshot(state))))
+    if size > STATE_BYTES_MAX:
+        raise Conflicting(
+            f"the swarm's state has {size} bytes, and `swarmlet restore` takes at most "
+            f"{STATE_BYTES_MAX}: remove configs, secrets or services that are not needed"
+        )
+    key, boot = node.credentials.key, node.journal.number("boot")
+    pieces = write_backup(
+        state, key=key, node=node.id, name=name, boot=boot, schema=SCHEMA, phrase=phrase
     )
-    return await trio.to_thread.run_sync(write), doubt
+    return pieces, doubt
 
 
 def write_backup(
     state: ClusterState, *, key: KeyPair, node: str, name: str, boot: int, schema: int, phrase: str
-) -> bytes:
-    """Return the file. Takes a moment: call it in a thread."""
+) -> Iterator[bytes]:
+    """Yield the file in pieces. Each takes a moment: ask for them in a thread."""
     assert state.cluster is not None
     salt = os.urandom(16)
     head = {
@@ -129,36 +139,61 @@ def write_backup(
         "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
         "salt": base64.b64encode(salt).decode(),
     }
-    begin = MAGIC + json.dumps(head).encode() + b"\n"
-    content = Content(node, key.pem, boot, b"".join(encode_snapshot(state)), schema)
-    return begin + seal(_key(phrase, salt), pack(content), begin)
+    begin, secret = MAGIC + json.dumps(head).encode() + b"\n", _key(phrase, salt)
+    yield begin
+    pieces = (
+        piece[at : at + PIECE_BYTES]
+        for piece in encode_snapshot(state)
+        for at in range(0, len(piece), PIECE_BYTES)
+    )
+    content = pack(Content(node, key.pem, boot, b"", schema))
+    for number, piece in enumerate(chain([content], pieces, [b""])):
+        sealed = seal(secret, piece, begin + number.to_bytes(8))
+        yield len(sealed).to_bytes(4) + sealed
 
 
-def read_backup_untrusted(data: bytes, phrase: str, *, schema: int) -> Backup:
-    """Return what write_backup() wrote. Takes a moment: call it in a thread.
+def read_backup_untrusted(file: IO[bytes], phrase: str, *, schema: int) -> Backup:
+    """Return what write_backup() wrote. Blocks: call it in a thread.
 
     Raises:
         BadRequest: it is not a backup, or damaged, or the passphrase is another one.
     """
-    head_end = data.find(b"\n", len(MAGIC), HEAD_BYTES_MAX) + 1
-    if not data.startswith(MAGIC) or not head_end:
+    magic = file.read(len(MAGIC))
+    if magic not in (MAGIC, MAGIC_1):
         raise BadRequest("the file is not a backup that `swarmlet backup` of this release made")
     try:
-        salt = base64.b64decode(json.loads(data[len(MAGIC) : head_end])["salt"])
-        content = unpack_untrusted(
-            Content, open_untrusted(_key(phrase, salt), data[head_end:], data[:head_end])
-        )
+        head = file.readline(HEAD_BYTES_MAX)
+        secret = _key(phrase, base64.b64decode(json.loads(head)["salt"]))
+        if magic == MAGIC:
+            pieces = _open_frames(file, secret, magic + head)
+        else:
+            sealed = file.read(STATE_BYTES_MAX)
+            pieces = iter([open_untrusted(secret, sealed, magic + head)])
+        content = unpack_untrusted(Content, next(pieces, b""))
         if content.schema > schema:
             raise BadRequest("the backup is of a newer release of swarmlet: install that one first")
-        state = decode_snapshot_untrusted(content.state)
+        state = decode_snapshot_untrusted(chain([content.state], pieces))
         if state.cluster is None:
             raise BadMessage("there is no cluster in it")
         key = KeyPair.from_pem_untrusted(content.key)
         return Backup(NodeId(content.node), key, content.boot, state)
     except BadSeal:
         raise BadRequest("the passphrase is not the backup's, or the file is damaged") from None
-    except (BadMessage, BadKey, ValueError, KeyError, TypeError) as exc:
+    except (BadMessage, BadKey, ValueError, KeyError, TypeError, RecursionError) as exc:
         raise BadRequest(f"the backup cannot be read: {exc}") from None
+
+
+def _open_frames(file: IO[bytes], secret: bytes, begin: bytes) -> Iterator[bytes]:
+    """Yield the pieces up to the empty one that ends the file. Raises BadSeal, BadMessage."""
+    for number in count():
+        size = int.from_bytes(file.read(4))
+        if size > FRAME_BYTES_MAX:
+            raise BadMessage(f"frame {number} is damaged")
+        if len(sealed := file.read(size)) < max(size, 1):
+            raise BadMessage("it is cut short; copy it again")
+        if not (piece := open_untrusted(secret, sealed, begin + number.to_bytes(8))):
+            return
+        yield piece
 
 
 def _key(phrase: str, salt: bytes) -> bytes:

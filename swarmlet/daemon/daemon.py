@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from functools import cached_property, partial
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 import trio
 
@@ -405,9 +405,9 @@ class Daemon:
     async def unlock(self, key: str) -> None:
         await (await self._belong()).unlock(key)
 
-    async def backup(self, phrase: str) -> tuple[bytes, str]:
+    async def backup(self, phrase: str) -> tuple[Iterator[bytes], str]:
         return await (await self._belong()).backup(phrase)
 
-    async def restore(self, data: bytes, phrase: str, *, listen: str, advertise: str) -> NodeId:
+    async def restore(self, file: IO[bytes], phrase: str, *, listen: str, advertise: str) -> NodeId:
         belonging = await self._belong()
-        return await belonging.restore(data, phrase, listen=listen, advertise=advertise)
+        return await belonging.restore(file, phrase, listen=listen, advertise=advertise)

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 import trio
 
@@ -360,7 +360,7 @@ class MembershipController:
             "init", lambda: found_cluster(request, self._settings, self._vault)
         )
 
-    async def backup(self, phrase: str) -> tuple[bytes, str]:
+    async def backup(self, phrase: str) -> tuple[Iterator[bytes], str]:
         """Return a backup of the swarm that *phrase* opens, and why it may be old, if it may."""
         node = self.node
         if node is not None and node.lock:
@@ -369,14 +369,19 @@ class MembershipController:
             raise Conflicting("only a manager of a swarm can make a backup of it")
         return await back_up(node, self._settings.host_name, phrase)
 
-    async def restore(self, data: bytes, phrase: str, *, listen: str, advertise: str) -> NodeId:
-        """Become the manager that made the backup *data*, with the swarm's state as it was."""
-        read = partial(read_backup_untrusted, data, phrase, schema=SCHEMA)
-        backup = await trio.to_thread.run_sync(read)
-        restore = partial(restore_cluster, backup, listen=listen, advertise=advertise)
-        return await self._begin_alone(
-            "restore", lambda: restore(settings=self._settings, vault=self._vault)
-        )
+    async def restore(self, file: IO[bytes], phrase: str, *, listen: str, advertise: str) -> NodeId:
+        """Become the manager that made the backup in *file*, which is read in a thread."""
+
+        async def prepare() -> tuple[Membership, Credentials, None]:
+            # The state is let go here, before the new manager loads its own copy from the disk.
+            read = partial(read_backup_untrusted, file, phrase, schema=SCHEMA)
+            backup = await trio.to_thread.run_sync(read)
+            where = {"listen": listen, "advertise": advertise}
+            return await restore_cluster(
+                backup, settings=self._settings, vault=self._vault, **where
+            )
+
+        return await self._begin_alone("restore", prepare)
 
     async def _begin_alone(self, what: str, prepare: Preparation) -> NodeId:
         """Begin as the only manager of what *prepare* lays down on the disk."""

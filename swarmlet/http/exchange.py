@@ -11,6 +11,7 @@ A proxy has a fourth, Relayed: it does not know the head yet, and has to act whi
 
 from __future__ import annotations
 
+import io
 import json
 import math
 import re
@@ -19,7 +20,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Itera
 from dataclasses import replace
 from functools import cached_property
 from itertools import chain
-from typing import Any, TypeAlias
+from typing import IO, Any, TypeAlias
 from urllib.parse import parse_qsl
 
 import trio
@@ -188,6 +189,10 @@ class Body:
         while piece := await self.receive():
             yield piece
 
+    def as_file(self) -> IO[bytes]:
+        """Return it as a file that a worker thread of Trio can read."""
+        return io.BufferedReader(_BodyFile(self.receive))
+
     async def read(self, bytes_max: int = JSON_BYTES_MAX) -> bytes:
         chunks, size = [], 0
         while chunk := await self.receive():
@@ -207,6 +212,21 @@ class Body:
         except ValueError as exc:
             reason = str(exc)[:200]
             raise ApiError(400, f"the body of the request is not JSON: {reason}") from None
+
+
+class _BodyFile(io.RawIOBase):
+    def __init__(self, receive: Callable[[], Awaitable[bytes]]) -> None:
+        self._receive = receive
+        self._left = memoryview(b"")
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        self._left = self._left or memoryview(trio.from_thread.run(self._receive))
+        count = min(len(buffer), len(self._left))
+        buffer[:count], self._left = self._left[:count], self._left[count:]
+        return count
 
 
 def _refuse_constant(name: str) -> Any:

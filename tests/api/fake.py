@@ -8,13 +8,13 @@ placed. The nodes reach each other through memory streams served by the real HTT
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from ipaddress import ip_network
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import IO, Any
 
 import trio
 import trio.testing
@@ -287,10 +287,10 @@ class FakeNode:
     async def catch_up(self) -> bool:
         return self.own_view is not None
 
-    async def backup(self, phrase: str) -> tuple[bytes, str]:
+    async def backup(self, phrase: str) -> tuple[Iterator[bytes], str]:
         raise Unavailable("the fake has no backup")
 
-    async def restore(self, data: bytes, phrase: str, *, listen: str, advertise: str) -> NodeId:
+    async def restore(self, file: IO[bytes], phrase: str, *, listen: str, advertise: str) -> NodeId:
         raise Unavailable("the fake has no backup")
 
     async def init(self, request: InitRequest) -> NodeId:

@@ -147,7 +147,7 @@ def test_a_snapshot_holds_the_whole_state() -> None:
     network = NetworkSpec(name="shop")
     draft.put(Network(id=NetworkId("n"), spec=network, subnet="10.0.0.0/24", gateway="", vni=9))
     state, _ = perform(state, draft.change())
-    assert decode_snapshot_untrusted(b"".join(encode_snapshot(state))) == state
+    assert decode_snapshot_untrusted(encode_snapshot(state)) == state
     assert state.template_of(state.tasks[TaskId("t")]) == template
 
 
@@ -155,7 +155,7 @@ def test_large_rows_come_one_to_a_piece_of_a_snapshot() -> None:
     state = put(ClusterState(), *(node(name * 500_000) for name in "abcde"))
     pieces = list(encode_snapshot(state))
     assert max(map(len, pieces)) < 600_000
-    assert decode_snapshot_untrusted(b"".join(pieces)) == state
+    assert decode_snapshot_untrusted(pieces) == state
 
 
 def test_a_snapshot_is_read_as_its_pieces_come_wherever_they_are_cut() -> None:
@@ -181,13 +181,13 @@ def test_a_snapshot_may_lack_its_last_field_or_have_further_ones() -> None:
     state = put(ClusterState(), node("a"))
     fields = msgpack.unpackb(b"".join(encode_snapshot(state)), strict_map_key=False)
     for other in (fields[:3], [*fields, {"later": [1]}, 2]):
-        assert decode_snapshot_untrusted(msgpack.packb(other)) == state
+        assert decode_snapshot_untrusted([msgpack.packb(other)]) == state
 
 
 def test_states_that_hold_the_same_have_the_same_digest_also_from_a_snapshot() -> None:
     empty = ClusterState()
     state = put(put(empty, node("a"), node("b")), node("c"))
-    assert decode_snapshot_untrusted(b"".join(encode_snapshot(state))).digest == state.digest
+    assert decode_snapshot_untrusted(encode_snapshot(state)).digest == state.digest
     changed = put(state, node("b", role=Role.MANAGER, version=1))
     assert changed.digest not in (state.digest, empty.digest)
     draft = Draft(changed)
@@ -218,10 +218,10 @@ def test_what_a_newer_release_wrote_is_there_after_the_upgrade(
     assert understood.digest == state.digest
     assert list(understood.nodes) == ["a", "b", "c"]
 
-    stored = decode_snapshot_untrusted(b"".join(encode_snapshot(understood)))
+    stored = decode_snapshot_untrusted(encode_snapshot(understood))
     assert stored == understood
     monkeypatch.setattr("swarmlet.cluster.state.SCHEMA", SCHEMA + 1)  # the upgrade
-    upgraded = decode_snapshot_untrusted(b"".join(encode_snapshot(stored)))
+    upgraded = decode_snapshot_untrusted(encode_snapshot(stored))
     assert not upgraded.newer
     assert upgraded.digest == understood.digest
     for id_, body in whole.items():
@@ -243,7 +243,7 @@ def test_a_record_that_is_written_again_here_is_of_this_release() -> None:
 @given(st.binary(max_size=200))
 def test_a_hostile_snapshot_raises_only_bad_message(data: bytes) -> None:
     with pytest.raises(BadMessage):
-        decode_snapshot_untrusted(data)
+        decode_snapshot_untrusted([data])
 
 
 names = st.sampled_from("abc")

@@ -107,7 +107,7 @@ def act(world: World, number: int) -> None:
             world.fail(rng.choice(sorted(running, key=lambda t: t.id)).id)
         case "turn":
             world.change_leader()
-            world.state = decode_snapshot_untrusted(b"".join(encode_snapshot(world.state)))
+            world.state = decode_snapshot_untrusted(encode_snapshot(world.state))
 
 
 def settle(world: World) -> None:

@@ -12,11 +12,21 @@ import base64
 from dataclasses import asdict
 from typing import Any
 
+import trio
+
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
 from swarmlet.api.raftstate import RaftState
 from swarmlet.fields.reader import Fields
-from swarmlet.http.exchange import Answer, ApiError, Response, json_response, maybe_old
+from swarmlet.http.exchange import (
+    Answer,
+    ApiError,
+    Response,
+    Send,
+    Streamed,
+    json_response,
+    maybe_old,
+)
 
 
 def write_state(state: RaftState) -> dict[str, Any]:
@@ -88,12 +98,10 @@ ROUTES = (
 
 # /swarmlet/backup and /swarmlet/restore: the whole swarm in one sealed file.
 #
-# POST /swarmlet/backup    {"Passphrase": …, "AllowStale": false}; answers with the file POST
-# /swarmlet/restore   the file; X-Passphrase in base64, ?listen=&advertise= as in /swarm/init
+# POST /swarmlet/backup    {"Passphrase": …, "AllowStale": false}; answers with the file
+# POST /swarmlet/restore   the file; X-Passphrase in base64, ?listen=&advertise= as in /swarm/init
 
 
-#: As much as a manager takes from its leader (raft/snapshots.py).
-FILE_BYTES_MAX = 1 << 30
 PASSPHRASE_HEADER = "x-passphrase"
 
 
@@ -103,20 +111,19 @@ async def make_backup(call: Call) -> Answer:
     fields.done()
     if not phrase:
         raise ApiError(400, "Passphrase: is missing; the backup holds all secrets of the swarm")
-    data, doubt = await call.node.backup(phrase)
+    pieces, doubt = await call.node.backup(phrase)
     if doubt and not allow_stale:
         raise ApiError(
             503,
             "no leader confirms that this manager has the latest changes; with --allow-stale "
             f"the backup saves what it has: {doubt}",
         )
-    if len(data) > FILE_BYTES_MAX:
-        raise ApiError(
-            409,
-            f"the backup would have {len(data)} bytes, and `swarmlet restore` takes at most"
-            f" {FILE_BYTES_MAX}: remove configs, secrets or services that are not needed",
-        )
-    answer = Response(200, data, (("Content-Type", "application/octet-stream"),))
+
+    async def produce(send: Send) -> None:
+        while piece := await trio.to_thread.run_sync(next, pieces, b""):
+            await send(piece)
+
+    answer = Streamed(200, produce, (("Content-Type", "application/octet-stream"),))
     return maybe_old(answer, call.node.status.name, doubt) if doubt else answer
 
 
@@ -128,7 +135,7 @@ async def restore(call: Call) -> Answer:
         raise ApiError(400, f"{PASSPHRASE_HEADER}: is not base64 of UTF-8") from None
     query = call.request.query
     node = await call.node.restore(
-        await call.request.body.read(FILE_BYTES_MAX),
+        call.request.body.as_file(),
         phrase,
         listen=query.text("listen"),
         advertise=query.text("advertise"),
