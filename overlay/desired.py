@@ -371,7 +371,7 @@ class _Builder:
             yield from (*link, *self._bridge_rules(namespace))
         if not network.vni:
             return  # a network of this host alone: a bridge, and nothing that leaves it
-        device, local = naming.VXLAN, underlay.card or underlay.address
+        device, local = naming.VXLAN, underlay.local_address or underlay.address
         if network.encrypted:
             # The tunnel's route says from which of its addresses packets come.
             device, local = naming.ENCRYPTED_VXLAN, IPv4Address(0)

@@ -37,9 +37,9 @@ LINK_LOCAL_NAMESPACE = f"link-local{_BRIDGE_MARK}"
 LINK_LOCAL_PORT = "link-local"
 #: The namespace of the WireGuard device, and of the sockets whose packets it is to encrypt.
 TUNNEL_NAMESPACE = f"wireguard{_BRIDGE_MARK}"
-#: Addresses on the detour by which hosts are reached that can only dial out (network/natpeers.py).
+#: Addresses on the NAT tunnel, which reaches hosts that can only dial out (network/natpeers.py).
 #: No network has them: they were kept for later (RFC 1112).
-DETOURS = IPv4Network("240.0.0.0/4")
+NAT_TUNNEL_SUBNET = IPv4Network("240.0.0.0/4")
 #: 'S' in the top byte of connection marks, packet marks and routing tables that lead back to
 #: an entry host; below it, the entry host's place in the ingress subnet.
 MARK_BASE = 0x53000000
@@ -121,7 +121,7 @@ class Naming:
         return f"{self.prefix}-wg"
 
     @property
-    def detour_link(self) -> str:
+    def nat_tunnel_link(self) -> str:
         """The WireGuard device that stays in the host's own namespace."""
         return f"{self.prefix}-detour"
 

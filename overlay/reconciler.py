@@ -669,7 +669,7 @@ class Reconciler:
     async def _measure(self, topology: Topology) -> None:
         """Find the underlay's MTU, or keep what it was while no interface has the address."""
         underlay = self._measured_for = topology.underlay
-        address, known = underlay.card or underlay.address, underlay.mtu_bytes
+        address, known = underlay.local_address or underlay.address, underlay.mtu_bytes
         measured = await self._in_kernel(lambda kernel: kernel.mtu_bytes_of(address))
         if measured and measured != self._measured_mtu_bytes:
             self._measured_mtu_bytes = measured

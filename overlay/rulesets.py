@@ -99,7 +99,7 @@ def host_ruleset(
     ports, drafts = port_ranges(topology, drafts), drafts or Memo()
     ours = naming.inner_links(topology.named_links)
     gateway, ingress = naming.gateway_links(topology.named_links), f'"{naming.ingress_link}"'
-    detour = detour_rules(topology, f'"{naming.detour_link}"')
+    nat_tunnel = detour_rules(topology, f'"{naming.nat_tunnel_link}"')
     vxlan = vxlan_rules(topology, naming, 4, tracks=tracks_vxlan)
     mesh = host_rules(ports, naming, overlay_mtu_bytes, 4, other_nodes(topology, 4))
     open_ports = [(port, f"goto {port.chain}") for port in ports if port.backends]
@@ -110,7 +110,7 @@ def host_ruleset(
     kept = tuple(f"{match} return" for match in kept_by_programs(topology, 4))
     # route_localnet lets loopback addresses in on our interfaces, for answers that are
     # translated back to 127.0.0.1. Nothing on the wire may have one (CVE-2020-8558).
-    arrived = f"ip daddr 127.0.0.0/8 iifname {ours} drop", *detour["arrived"], *vxlan["arrived"]
+    arrived = f"ip daddr 127.0.0.0/8 iifname {ours} drop", *nat_tunnel["arrived"], *vxlan["arrived"]
     meeting, copying = defaultbridge.members(topology), list[Chain]()
     if can_copy and len(meeting) > 1:
         copying += defaultbridge.copying(topology, meeting, drafts)
@@ -160,7 +160,7 @@ def host_ruleset(
         Chain(
             "input",
             (
-                *detour["input"],
+                *nat_tunnel["input"],
                 *vxlan["input"],
                 *mesh.input,
                 f"iifname {gateway} ct state new jump {antispoofing.CHAIN}",
@@ -182,7 +182,7 @@ def host_ruleset(
             # Containers on the default bridge reach each other through the host only: the kernel
             # must not tell them of a shorter way.
             "sent",
-            (f"icmp type redirect oifname {gateway} drop", *vxlan["sent"], *detour["sent"]),
+            (f"icmp type redirect oifname {gateway} drop", *vxlan["sent"], *nat_tunnel["sent"]),
             "type filter hook output priority raw",
         ),
         Chain(
@@ -197,7 +197,7 @@ def host_ruleset(
                 f"iifname {gateway} oifname {gateway} jump from_bridge",
                 *opening_rules(topology.openings, 4, gateway),
                 f"oifname {ours} drop",
-                *detour["forward"],
+                *nat_tunnel["forward"],
             ),
             "type filter hook forward priority filter",
         ),
@@ -217,7 +217,7 @@ def host_ruleset(
                 f"ip saddr {hidden} oifname != {gateway} masquerade",
                 f"ip saddr {_inside(topology, 4)} oifname {gateway} ct status dnat masquerade",
                 f"ip saddr 127.0.0.0/8 oifname {ours} masquerade",
-                *detour["postrouting"],
+                *nat_tunnel["postrouting"],
             ),
             "type nat hook postrouting priority srcnat",
         ),

@@ -212,7 +212,7 @@ IPV6_EXTRA_BYTES = 20
 #: What WireGuard adds to a packet: IPv6 40 or IPv4 20, UDP 8, its own header and tag 32.
 WIREGUARD_OVERHEAD_BYTES = 80
 #: What the internet carries whole, less that.
-DETOUR_MTU_BYTES = 1420
+NAT_TUNNEL_MTU_BYTES = 1420
 #: What every wire takes, whatever the underlay does.
 ETHERNET_MTU_BYTES = 1500
 #: The least MTU that every IPv4 host must accept (RFC 791).
@@ -231,13 +231,13 @@ class Underlay:
     *mtu_bytes* is the least underlay MTU that is known of any host of the cluster; the
     reconciler lowers it to what it measures on this host's own interface, and makes of that what
     links can have. The others know it by *address*. Where that is not its own, since something on
-    the way translates it, *card* is the one that its interface has.
+    the way translates it, *local_address* is the one that its interface has.
     """
 
     address: IPAddress
     port: int = VXLAN_PORT
     mtu_bytes: int | None = None
-    card: IPAddress | None = None
+    local_address: IPAddress | None = None
 
     @property
     def keeps_checksums(self) -> bool:
@@ -246,7 +246,7 @@ class Underlay:
         Linux corrupts it when it does NAT on a packet whose inner checksum is left to the card, as
         on the host of a virtual machine. IPv6 requires it.
         """
-        return self.card is None or self.card.version == 6
+        return self.local_address is None or self.local_address.version == 6
 
     def __post_init__(self) -> None:
         check_port(self.port)
@@ -527,8 +527,8 @@ class Name:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Detour:
-    """This host's *address* on the detour (tunnel.py), and the *ports* that are open there."""
+class NatTunnelAccess:
+    """This host's *address* on the NAT tunnel (tunnel.py), and the *ports* that are open there."""
 
     address: IPAddress
     ports: tuple[int, ...]
@@ -547,8 +547,8 @@ class Topology:
     holds the VTEPs of hosts that do not answer: their backends leave every map and every name
     at once, and come back when the VTEP is unmasked. This host's own VTEP is never masked.
     *tunnels* has the address in the tunnel of each VTEP whose key is known.
-    There is a *detour* where some host can only dial out. Not every host *has_ipv6* on the ingress
-    network: its kernel may lack it, or its LAN have those addresses.
+    There is a *nat_tunnel* where some host can only dial out. Not every host *has_ipv6* on the
+    ingress network: its kernel may lack it, or its LAN have those addresses.
     """
 
     underlay: Underlay
@@ -567,7 +567,7 @@ class Topology:
     names: tuple[Name, ...] = ()
     masked: frozenset[IPAddress] = field(default_factory=frozenset)
     tunnels: Mapping[IPAddress, IPAddress] = field(default_factory=dict)
-    detour: Detour | None = None
+    nat_tunnel: NatTunnelAccess | None = None
     has_ipv6: bool = True
 
     def __post_init__(self) -> None:

@@ -16,7 +16,7 @@ A device has one key for ever. When that is to change, a second device joins it,
 address in the tunnel of its own. Others send to either while they learn of it; then one route leads
 to the new one, and the old one goes. So a change of keys loses no packet.
 
-A second device, the detour, is in the host's own namespace: hosts that can only dial out are
+A second device, the NAT tunnel, is in the host's own namespace: hosts that can only dial out are
 reached by it (swarmlet/network/natpeers.py).
 """
 

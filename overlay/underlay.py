@@ -1,10 +1,10 @@
-"""The host's rules for what hosts send to each other: VXLAN's packets and the detour's. Pure."""
+"""The host's rules for what hosts send to each other: by VXLAN or the NAT tunnel. Pure."""
 
 from __future__ import annotations
 
 from typing import TypeAlias
 
-from overlay.naming import DETOURS, Naming
+from overlay.naming import NAT_TUNNEL_SUBNET, Naming
 from overlay.tables import FAMILY, Chain
 from overlay.topology import IPV6_EXTRA_BYTES, VXLAN_OVERHEAD_BYTES, Sandbox, Topology
 
@@ -45,11 +45,11 @@ def vxlan_rules(topology: Topology, naming: Naming, version: int, *, tracks: boo
     rules["forward"] = (f"{frames} iifname {inside} oifname != {inside} drop",)
     if not tracks:
         # Not what is for a sandbox, from another one or from outside: answers need the table.
-        own = topology.underlay.card or topology.underlay.address
+        own = topology.underlay.local_address or topology.underlay.address
         rules["arrived"] = (f"{frames} {family} daddr {own} notrack",)
         rules["sent"] = (f"{frames} {family} saddr {own} notrack",)
     if not topology.underlay.keeps_checksums:
-        unchecked = f"{frames} ip daddr {topology.underlay.card} udp checksum set 0"
+        unchecked = f"{frames} ip daddr {topology.underlay.local_address} udp checksum set 0"
         rules["arrived"] = (*rules["arrived"], unchecked)
     return rules
 
@@ -74,14 +74,14 @@ def lan_chains(topology: Topology, sandbox: Sandbox, version: int) -> tuple[Chai
 
 
 def detour_rules(topology: Topology, link: str) -> Rules:
-    """Return, by chain, the rules for packets of the detour; none where there is none."""
-    if topology.detour is None:
+    """Return, by chain, the rules for packets of the NAT tunnel; none where there is none."""
+    if topology.nat_tunnel is None:
         return dict.fromkeys(PLACES, ())
-    ports = ", ".join(map(str, topology.detour.ports))
-    # What another host answers must come back by the detour, so it has to come from there.
+    ports = ", ".join(map(str, topology.nat_tunnel.ports))
+    # What another host answers must come back by the NAT tunnel, so it has to come from there.
     arriving = f"iifname {link} ct state new"
-    leaving = f"oifname {link} ip saddr != {DETOURS}"
-    own, vxlan = topology.detour.address, f"udp dport {topology.underlay.port}"
+    leaving = f"oifname {link} ip saddr != {NAT_TUNNEL_SUBNET}"
+    own, vxlan = topology.nat_tunnel.address, f"udp dport {topology.underlay.port}"
     return {
         # Let in what the nodes say to each other, and pings.
         "input": (f"{arriving} meta l4proto {{ tcp, udp }} th dport != {{ {ports} }} drop",),

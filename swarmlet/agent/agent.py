@@ -146,7 +146,7 @@ class Agent:
         async with trio.open_nursery() as nursery:
             self.network.join(self._node, self._underlay, self.link.poke)
             self.network.mesh_servers.send = self.link.report
-            self.network.detour.dial_again = self.link.moved
+            self.network.nat_tunnel.dial_again = self.link.moved
             self._spread(self.assignment)
             if self._is_told.is_set() or not self._has_running_tasks():
                 await nursery.start(self._work)

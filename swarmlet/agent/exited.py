@@ -248,7 +248,7 @@ class ExitedContainers:
 
 
 def by_task(states: Iterable[ContainerState]) -> dict[TaskId, list[ContainerState]]:
-    """The containers of each task, oldest first, without those that were run by hand."""
+    """The containers of each task, oldest first, without the standalone ones."""
     found: dict[TaskId, list[ContainerState]] = {}
     for state in sorted(states, key=lambda state: attempt_of(state.id)):
         if task := state.spec.annotations.get(TASK_ID, ""):

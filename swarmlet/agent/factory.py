@@ -117,7 +117,7 @@ class ContainerFactory:
     def _data_among(self, task: str, points: Iterable[MountPoint]) -> frozenset[str]:
         """The volumes that outlive *task* and hold data that no other node has. Blocks.
 
-        A volume that was created by hand may be an NFS share, though the service only names it.
+        A volume that a user has created may be an NFS share, though the service only names it.
         """
 
         def is_local(point: MountPoint) -> bool:

@@ -359,7 +359,7 @@ class Images:
         async with self._fetching.take(digest):
             if not self.has(digest):
                 try:
-                    await self._take(name, digest, sources, runs=runs, by_hand=is_tag)
+                    await self._take(name, digest, sources, runs=runs, by_user=is_tag)
                 except BlobNotFound as exc:
                     logger.warning("image not had from its nodes name=%s reason=%s", name, exc)
                     return False
@@ -407,7 +407,7 @@ class Images:
         sources: Sequence[BlobSource],
         *,
         runs: bool,
-        by_hand: bool = False,
+        by_user: bool = False,
     ) -> None:
         """Fetch an image from nodes that have it whole: so this one need not, if it is to run."""
         is_kept = not (runs and self.store.is_lean)
@@ -418,7 +418,7 @@ class Images:
                 reference=name,
                 unpacks=runs,
                 is_kept=is_kept,
-                by_hand=by_hand,
+                by_hand=by_user,
             )
 
     async def _fetch(self, name: str, digest: str, registry_auth: str | None) -> None:

@@ -1,6 +1,6 @@
 """Translates a task's spec into the configuration of an ordinary container.
 
-Pure. From `config_of` on, tasks and containers by hand go the same way (spec.py), so that an
+Pure. From `config_of` on, tasks and standalone containers go the same way (spec.py), so that an
 option means the same in `service create` and in `run`. What is a task's own are its secrets, its
 users and its labels.
 """

@@ -748,8 +748,8 @@ class Worker:
     async def _update_limits(self, entry: LocalTask, task: TaskAssignment) -> None:
         """Give the container the limits of its service, or those that a user has given it."""
         of_service = limits_of(task.template)
-        by_hand = self._overrides.limits_of(task.id, of_service) if self._overrides else None
-        if (wanted := by_hand or of_service) == entry.refused:
+        override = self._overrides.limits_of(task.id, of_service) if self._overrides else None
+        if (wanted := override or of_service) == entry.refused:
             return
         try:
             try:

@@ -88,7 +88,7 @@ class Assignment:
         return found
 
     @cached_property
-    def endpoints_by_hand(self) -> Mapping[str, EndpointView]:
+    def standalone_endpoints(self) -> Mapping[str, EndpointView]:
         """Those of containers that are not tasks, on any node, by their ids."""
         records = self.records.items()
         return {

@@ -21,7 +21,7 @@ from overlay.naming import Naming
 from overlay.tunnel import is_there
 from swarmlet.files.durable import write_atomically
 from swarmlet.files.trees import remove_all
-from swarmlet.model import detour_port, tunnel_port
+from swarmlet.model import nat_tunnel_port, tunnel_port
 from swarmlet.network.interfaces import is_own, prefer_lasting
 from swarmlet.streams.addresses import format_address
 from swarmlet.util.ipv6 import read_six_addresses
@@ -98,7 +98,7 @@ class Settings:
         port = DEFAULT_PORT
         with suppress(ValueError):  # `init` and `join` say what is wrong with it
             port = parse_address(self.listen)[1]
-        tunnels = tunnel_port(port, 0), tunnel_port(port, 1), detour_port(port)
+        tunnels = tunnel_port(port, 0), tunnel_port(port, 1), nat_tunnel_port(port)
         return frozenset((self.registry_port, self.data_path_port, port, *tunnels))
 
     @property

@@ -24,7 +24,7 @@ from swarmlet.cluster import wire
 from swarmlet.cluster.session import PROTOCOL, ManagerView, NodeView, Reach
 from swarmlet.engine.host import booted_at
 from swarmlet.model import NodeId, Role
-from swarmlet.network.natpeers import is_detour
+from swarmlet.network.natpeers import is_in_nat_tunnel
 from swarmlet.swim.config import TICK
 from swarmlet.swim.events import Reason
 from swarmlet.swim.gossip import Gossip
@@ -266,7 +266,7 @@ class NodeGossip:
         """Beside run(), gossip over *datagrams* with the addresses of the detour."""
         await self._running.wait()
         assert self._gossip is not None
-        await self._gossip.run_beside(datagrams, lambda host: is_detour(ip_address(host)))
+        await self._gossip.run_beside(datagrams, lambda host: is_in_nat_tunnel(ip_address(host)))
 
     async def _call_for_keys(self, gossip: Gossip) -> None:
         while True:

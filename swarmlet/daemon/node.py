@@ -144,7 +144,7 @@ class Node:
         self.id = NodeId(credentials.node)
         self.cluster_id = credentials.cluster
         self._listen = parse_address(membership.listen)
-        network.card = membership.data_card or membership.card
+        network.local_address = membership.data_card or membership.card
         self.journal = open_journal(settings.state_dir, vault)
         self.clock = ClusterClock(
             time.time, float(self.journal.number("floor")), steady=time.monotonic
@@ -245,7 +245,7 @@ class Node:
     @property
     def address(self) -> str:
         """Where other nodes reach this one."""
-        return self._network.detour.own_address or self._membership.advertise
+        return self._network.nat_tunnel.own_address or self._membership.advertise
 
     @property
     def port(self) -> int:
@@ -357,8 +357,10 @@ class Node:
                 await nursery.start(self.transport.serve, node_port.listeners, self._handlers())
                 nursery.start_soon(self.gossip.run, node_port.datagrams)
                 task_status.started()
-                detour = self._network.detour
-                await follow_detour(*self._listen, lambda: detour.own_address, self._serve_detour)
+                nat_tunnel = self._network.nat_tunnel
+                await follow_detour(
+                    *self._listen, lambda: nat_tunnel.own_address, self._serve_detour
+                )
 
     async def _serve_when_possible(self) -> None:
         await self._serve(await open_when_possible(*self._listen, ipv6=":" in self.address))
@@ -494,7 +496,7 @@ class Node:
     def _facts(self) -> NodeFacts:
         # Until they are known, these are what they were: a restart writes nothing to the log.
         own = self.agent.find_node(self.id)
-        detour_address, detour_key = self._network.detour.facts
+        detour_address, detour_key = self._network.nat_tunnel.facts
         server, fault = 0, self.lock
         if self.superseded is not None:
             fault = ""  # to the recovered swarm it is a worker, with no server of Raft
@@ -556,10 +558,10 @@ class Node:
             # After a cut we may be dead for each other, and it tells the others.
             self.gossip.look_at(NodeId(peer.node))
         is_found = self._membership.follows_address and not self._membership.interface
-        if is_found and self._network.detour.hear(welcome.seen, self._membership.advertise):
+        if is_found and self._network.nat_tunnel.hear(welcome.seen, self._membership.advertise):
             logger.info("reached from elsewhere address=%s seen=%s", self.address, welcome.seen)
             self._tell_address()
-        if self._network.detour.own_address and is_loopback(self._listen[0]):
+        if self._network.nat_tunnel.own_address and is_loopback(self._listen[0]):
             logger.warning("no node reaches this one: listen must be 0.0.0.0 or a card's address")
         if peer.certificate is not None:
             self.clock.learn(welcome.now, peer.certificate)

@@ -66,7 +66,7 @@ def resolve_devices(
     """*taken* are names of devices that other containers have for themselves. Raises Invalid.
 
     Those that are *lent* are chosen first all the same, and those that have vanished last.
-    A container that is run by hand gets those that tasks have *reserved* only by their names.
+    A standalone container gets those that tasks have *reserved* only by their names.
     """
 
     def rank(name: str, edits: Edits) -> int:

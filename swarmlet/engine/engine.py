@@ -276,7 +276,7 @@ class Engine(EngineState):
         if isinstance(container, TaskContainer):
             await self.tasks.stop(container, signal, grace)
             return
-        self.monitor.refuse_if_halted()  # stopped by hand, it might not come back after the boot
+        self.monitor.refuse_if_halted()  # once stopped, it might not come back after the boot
         with container.restarted():
             had = container.record.ports or container.had_ports
             with container.returning():

@@ -7,7 +7,7 @@ container is noted before anything more is done.
 
 Docker's rules (restartmanager.go): the pause before a restart doubles from PAUSE_MIN to
 PAUSE_MAX and begins again after a run of STEADY seconds; `on-failure:3` counts since the last start
-by hand or at boot; what a person stopped stays stopped until the daemon starts again, and
+by a user or at boot; what a person stopped stays stopped until the daemon starts again, and
 `unless-stopped` also then.
 """
 
@@ -106,7 +106,7 @@ def ended_with(record: ContainerRecord, other: ContainerRecord) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Streak:
-    """Restarts since the last start by hand or at boot, and the last pause before one."""
+    """Restarts since the last start by a user or at boot, and the last pause before one."""
 
     restarts: int = 0
     pause: float = 0.0
@@ -147,7 +147,7 @@ def after_exit(
 ) -> Follows:
     """Return what follows the end of a run; *stopped*: a user ended it.
 
-    *returns*: it was ended only to be started again; by hand, if it was stopped by hand.
+    *returns*: it was ended only to be started again; by a user's call, if that stopped it.
     """
     if returns:
         return Rest() if stopped else Again(Streak(streak.restarts))

@@ -301,7 +301,7 @@ class EngineState:
             raise name_in_use(name, found.id)
 
     def holder_of(self, name: str) -> str:
-        """The id of the container, run by hand or renamed, that has *name*; "" if none has."""
+        """The id of the standalone or renamed container that has *name*; "" if none has."""
         container = self.table.named(name)
         return container.id if container is not None else self.overrides.named(name)
 

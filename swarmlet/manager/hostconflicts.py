@@ -27,7 +27,7 @@ from swarmlet.model import (
     Service,
     Task,
     TaskId,
-    detour_port,
+    nat_tunnel_port,
     tunnel_port,
 )
 from swarmlet.model.devices import REQUEST
@@ -98,7 +98,7 @@ def swarm_ports(state: ClusterState) -> Mapping[tuple[int, Protocol], str]:
                 ports[port, Protocol.UDP] = "where encrypted networks' packets go"
     if any(node.facts.is_behind_router for node in state.nodes.values()):
         for node in state.nodes.values():
-            port = detour_port(node.facts.port)
+            port = nat_tunnel_port(node.facts.port)
             ports[port, Protocol.UDP] = "where nodes behind routers are reached"
     return ports
 

@@ -52,8 +52,8 @@ from swarmlet.model.objects import (
     UpdateStatus,
     VirtualAddress,
     binding_id,
-    detour_port,
     endpoint_id,
+    nat_tunnel_port,
     revision_id,
     tunnel_port,
 )
@@ -211,9 +211,9 @@ __all__ = [
     "UpdateStatus",
     "VirtualAddress",
     "binding_id",
-    "detour_port",
     "endpoint_id",
     "last_words",
+    "nat_tunnel_port",
     "revision_id",
     "tunnel_port",
 ]

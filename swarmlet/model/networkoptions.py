@@ -87,7 +87,7 @@ def wire_with(driver: str, mode: str, flag: str) -> str:
     return f"{IPVLAN} {mode} {flag}".rstrip() if driver == IPVLAN else driver
 
 
-def card_of(parent: str) -> tuple[str, int]:
+def split_parent(parent: str) -> tuple[str, int]:
     """Read eth0.50 as a VLAN of eth0; 0 if *parent* is not called so."""
     card, _, number = parent.rpartition(".")
     vlan = int(number) if card and number.isdecimal() and len(number) < 5 else 0

@@ -178,7 +178,7 @@ def tunnel_port(port: int, number: int) -> int:
     return (port + number) % 65_535 + 1
 
 
-def detour_port(port: int) -> int:
+def nat_tunnel_port(port: int) -> int:
     """The UDP port of a node's end of the detour, behind those of its keys."""
     return tunnel_port(port, 2)
 

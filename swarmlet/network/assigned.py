@@ -66,6 +66,6 @@ def networks_configured_by(assignment: Assignment, config: str) -> list[str]:
 
 
 def is_off_network(assignment: Assignment, container: str, has: Attachment) -> bool:
-    """Whether a *container* run by hand *has* an address that the managers do not give it."""
+    """Whether a standalone *container* *has* an address that the managers do not give it."""
     is_held = has.swarm is not None and bool(has.address) and not assignment.remembered
-    return is_held and endpoint_id(container, has.network) not in assignment.endpoints_by_hand
+    return is_held and endpoint_id(container, has.network) not in assignment.standalone_endpoints

@@ -3,8 +3,8 @@
 A shell; needs.py makes the topology. A caller that needs a sandbox attaches it and waits; other
 changes (assignments, gossip's verdicts) only poke. Several wishes become one pass.
 
-It lives as long as the daemon, in a cluster or out of it: tasks bring an assignment, containers
-run by hand a LocalTopology. While neither is there, nothing of ours is in the kernel.
+It lives as long as the daemon, in a cluster or out of it: tasks bring an assignment, standalone
+containers a LocalTopology. While neither is there, nothing of ours is in the kernel.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from swarmlet.cluster.session import ClusterView, EndpointView, Kind, NetworkVie
 from swarmlet.model import NodeId, tunnel_port
 from swarmlet.network.encryption import BEGINS, Encryption, Wanted, can_encrypt
 from swarmlet.network.host import HostObserver
-from swarmlet.network.interfaces import card_toward
+from swarmlet.network.interfaces import local_address_toward
 from swarmlet.network.ipv6proxy import Ipv6Proxy, Ipv6Servers, MeshServers
 from swarmlet.network.local import LocalTopology
 from swarmlet.network.nattunnel import NatTunnel
@@ -177,18 +177,18 @@ class HostNetwork:
         self._ipv6_servers = Ipv6Servers(self.path_of, self.poke)
         self.mesh_servers = MeshServers(self.path_of)
         self._encryption = Encryption(run_dir, state_dir, self.poke)
-        self.detour = NatTunnel(state_dir, self.poke)
+        self.nat_tunnel = NatTunnel(state_dir, self.poke)
         self._paths = PathMtus(lambda: self._tell_leader())
         self.surroundings = HostObserver(
             self._gateway,
             state_dir,
             lambda: self._ipv6_proxy.inodes() | self._reserved.inodes(),
-            lambda: (self.card or self._needs.address()) if self._in_cluster else "",
+            lambda: (self.local_address or self._needs.address()) if self._in_cluster else "",
         )
         #: This host's own address, where a router forwards the advertised one of a LAN to it.
-        self.card = ""
+        self.local_address = ""
         #: To be held while a new sandbox is asked for, and descriptors are opened for it. Each
-        #: service is a group, and so are builds, and the containers that are run by hand.
+        #: service is a group, and so are builds, and the standalone containers.
         self.turns = FairSemaphore(ATTACH_AT_ONCE)
         self._disputed: frozenset[Listener] = frozenset()  # as the last pass had them
         self._in_cluster = False
@@ -197,7 +197,7 @@ class HostNetwork:
         self._is_leaving = False
         self._wish, self._done = Notifier(), Notifier()
         self._granted = 0  # the last wish that a pass has looked at
-        self._urgent = 0  # the last wish for a new sandbox, or for a container run by hand
+        self._urgent = 0  # the last wish for a new sandbox, or for a standalone container
         self._following = AppliedVersion()
         self._waiting = 0  # callers, for a pass
         self._views: Mapping[SandboxId, NameView] = {}
@@ -263,7 +263,7 @@ class HostNetwork:
         """That node has booted or set its clock: let WireGuard take its handshakes again."""
         if id_ != self.node and (node := self.assignment.find(Kind.NODE, id_, NodeView)):
             self._encryption.reset(public_keys(node))
-            self.detour.reset(node.detour_key)
+            self.nat_tunnel.reset(node.detour_key)
 
     @property
     def common_mtu_bytes(self) -> int:
@@ -340,7 +340,7 @@ class HostNetwork:
         self._tell_leader = tell_leader
         self._needs.sandboxes.clear()
         self._is_open = False
-        self.detour.begin(own)
+        self.nat_tunnel.begin(own)
 
     async def leave(self) -> None:
         """This host is in no cluster any more: take away what tasks had, and wait for it."""
@@ -352,7 +352,7 @@ class HostNetwork:
         self.open()
         await self.wait_pass()
         await self._encryption.forget()
-        await self.detour.forget()
+        await self.nat_tunnel.forget()
 
     def open(self, *, with_tasks: bool = False) -> None:
         """The sandboxes that exist are known: begin to keep them.
@@ -382,7 +382,7 @@ class HostNetwork:
         Until a manager says who is ready only those of the *alive* are in one. And only the
         *alive* relay for a host behind a router.
         """
-        counts = self._needs.assignment.remembered or self.detour.own_address
+        counts = self._needs.assignment.remembered or self.nat_tunnel.own_address
         if dead != self._needs.masked or (counts and alive != self._needs.alive):
             self._wish.ring()
         self._needs.alive, self._needs.masked = frozenset(alive), frozenset(dead)
@@ -450,7 +450,7 @@ class HostNetwork:
             self._needs.sandboxes.discard(sandbox)
             self._wish.ring()
 
-    # Containers run by hand.
+    # Standalone containers.
 
     @property
     def local(self) -> LocalTopology:
@@ -514,7 +514,7 @@ class HostNetwork:
                 await nursery.start(self._reconciler.run)
                 await nursery.start(self._resolver.run)
                 nursery.start_soon(self._ipv6_proxy.run)
-                sides = self.surroundings, self._encryption, self.detour, self._paths
+                sides = self.surroundings, self._encryption, self.nat_tunnel, self._paths
                 for side in (*sides, self._ipv6_servers, self.mesh_servers, self._reserved):
                     nursery.start_soon(self._boundary.keep_up, side.run)
                 nursery.start_soon(self._follow_programs)
@@ -581,8 +581,8 @@ class HostNetwork:
 
     async def _pass(self, wish: int) -> None:
         index = self.assignment.index
-        with self._boundary.contained("detour"):
-            self.detour.want(tuple(self.assignment.all(Kind.NODE, NodeView)), self._needs.alive)
+        with self._boundary.contained("NAT tunnel"):
+            self.nat_tunnel.want(tuple(self.assignment.all(Kind.NODE, NodeView)), self._needs.alive)
         try:
             topology = await self._topology()
             servers = await self._ipv6_servers.update(topology)
@@ -703,12 +703,14 @@ class HostNetwork:
         self.surroundings.watch_ingress(topology.ingress_subnets.get(6))
         return replace(
             topology,
-            underlay=replace(topology.underlay, card=self._card_for(topology.underlay.address)),
+            underlay=replace(
+                topology.underlay, local_address=self._local_address_for(topology.underlay.address)
+            ),
             listeners=topology.listeners | self._disputed,
             has_ipv6=(PROC_SYS_NET / "ipv6").exists() and not self.surroundings.overlap,
         )
 
-    def _card_for(self, address: IPAddress) -> IPAddress | None:
-        if self.card and self._in_cluster and str(address) == self._needs.address():
-            return ipaddress.ip_address(self.card)
-        return card_toward(address)
+    def _local_address_for(self, address: IPAddress) -> IPAddress | None:
+        if self.local_address and self._in_cluster and str(address) == self._needs.address():
+            return ipaddress.ip_address(self.local_address)
+        return local_address_toward(address)

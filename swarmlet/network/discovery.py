@@ -227,7 +227,7 @@ def _names_of_service(
 def _names_of_endpoint(
     endpoint: EndpointView, network: NetworkView, service: str, stack: str, aliases: Sequence[str]
 ) -> Iterator[Name]:
-    for position, name in enumerate(endpoint.names):  # of a container run by hand
+    for position, name in enumerate(endpoint.names):  # of a standalone container
         yield name_of(endpoint, name, network, canonical=position == 0)
     for alias in aliases:
         yield name_of(

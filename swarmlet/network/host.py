@@ -193,7 +193,7 @@ class HostObserver:
         self._inodes: dict[Listener, int] = {}
         self._published: frozenset[tuple[str, int]] = frozenset()
         self._programs: dict[int, str] = {}
-        self.containers: tuple[HostPort, ...] = ()  # of those run by hand: theirs like a program's
+        self.containers: tuple[HostPort, ...] = ()  # of standalone ones: theirs like a program's
         self.sandboxes = 0  # how many of those have a network
         self.bridges: frozenset[IPNetwork] = frozenset()  # of this host's own networks
         self.present: frozenset[Listener] = frozenset()  # at the last look

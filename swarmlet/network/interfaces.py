@@ -9,7 +9,7 @@ from pathlib import Path
 
 from overlay import netlink
 from overlay.hostaddresses import read_local_routes
-from overlay.naming import DETOURS
+from overlay.naming import NAT_TUNNEL_SUBNET
 from overlay.rtnetlink import NetlinkSocket
 from overlay.topology import IPAddress
 
@@ -44,11 +44,11 @@ def is_own(address: str) -> bool:
 def is_lost(address: str) -> bool:
     """Whether the *address* that this host advertises no longer leads here.
 
-    No interface need have one of the internet, and that of a detour comes with its tunnel.
+    No interface need have one of the internet, and that of a NAT tunnel comes with its tunnel.
     """
     with suppress(OSError, ValueError):
         parsed = ipaddress.ip_address(address)
-        return not (parsed.is_global or parsed in DETOURS or is_own(address))
+        return not (parsed.is_global or parsed in NAT_TUNNEL_SUBNET or is_own(address))
     return False
 
 
@@ -59,7 +59,7 @@ def advice_for_lost(address: str) -> str:
     )
 
 
-def card_toward(address: IPAddress) -> IPAddress | None:
+def local_address_toward(address: IPAddress) -> IPAddress | None:
     """Return from which address this host reaches *address*, by which the others know it.
 
     None if that is its own. Else something on the way translates it: clouds do that with addresses
@@ -93,9 +93,9 @@ def is_unplugged(toward: str) -> bool:
     with suppress(OSError, ValueError), NetlinkSocket() as sock:
         if (source := source_toward(ipaddress.ip_address(toward))) is None:
             return True
-        for card, _, address, _ in netlink.read_addresses(sock, netlink.family_of(source)):
+        for interface, _, address, _ in netlink.read_addresses(sock, netlink.family_of(source)):
             if address == source:
-                return not netlink.has_carrier(sock, card)
+                return not netlink.has_carrier(sock, interface)
     return False
 
 
@@ -114,7 +114,9 @@ def way_to(address: str, own: str) -> str:
     """
     if address != own or is_own(own):
         return address
-    return str(card_toward(ipaddress.ip_address(own)) or ("::1" if ":" in own else "127.0.0.1"))
+    return str(
+        local_address_toward(ipaddress.ip_address(own)) or ("::1" if ":" in own else "127.0.0.1")
+    )
 
 
 def _probe(address: str) -> socket.socket:

@@ -16,7 +16,7 @@ from overlay.sublinks import VETH, VLAN
 from overlay.topology import Network, Sandbox, Topology, is_interface
 from swarmlet.cluster.session import NetworkView
 from swarmlet.fields.reader import Fields
-from swarmlet.model.networkoptions import PARENT_OPTION, card_of, wire_with
+from swarmlet.model.networkoptions import PARENT_OPTION, split_parent, wire_with
 from swarmlet.util.records import dataclass
 
 
@@ -33,7 +33,7 @@ def needed_kinds(views: Iterable[NetworkView], configs: Mapping[str, str]) -> se
     kinds = set()
     for lan in (view.lan for view in views if view.lan is not None):
         own, _ = _read_config(configs.get(lan.config, "{}"))
-        kinds |= {lan.driver, VLAN} if card_of(own or lan.parent)[1] else {lan.driver}
+        kinds |= {lan.driver, VLAN} if split_parent(own or lan.parent)[1] else {lan.driver}
     return kinds
 
 
@@ -123,8 +123,8 @@ def _wired(
     assert lan is not None
     own, subnets = _read_config(configs.get(lan.config, "{}"))
     parent = own or lan.parent
-    card, vlan = card_of(parent)
-    is_made = card in wires.interfaces and VLAN in wires.kinds  # unless the host has it itself
+    interface, vlan = split_parent(parent)
+    is_made = interface in wires.interfaces and VLAN in wires.kinds  # unless the host has it itself
     fault = ""
     if lan.driver not in wires.kinds:
         fault = f"the kernel of this node has no {lan.driver} for network {view.name}"

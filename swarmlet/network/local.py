@@ -141,7 +141,7 @@ class LocalTopology:
     """What this host's own containers need beside the assignment.
 
     *faults* say why containers are left out of it, by their ids. *of_tasks* are the networks
-    that tasks were connected to by hand. Containers that are *renewed* have no sandbox for a
+    that users have connected tasks to. Containers that are *renewed* have no sandbox for a
     moment, and keep their addresses on the host's bridge.
     """
 
@@ -233,7 +233,7 @@ HEALED = "net.ipv4.conf.", "net.ipv6.conf.", "net.netfilter.nf_conntrack_tcp_be_
 
 
 class Rights(typing.Protocol):
-    """Of a task's container, or of one that is run by hand."""
+    """Of a task's container, or of a standalone one."""
 
     @property
     def privileged(self) -> bool: ...

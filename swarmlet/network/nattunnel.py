@@ -16,14 +16,14 @@ from pathlib import Path
 import trio
 
 from overlay.monitor import ADDRESSES, LINKS, ROUTES, subscribed, tells_of_loss
-from overlay.naming import DETOURS, Naming
+from overlay.naming import NAT_TUNNEL_SUBNET, Naming
 from overlay.reconciler import NOTICE_SECONDS
 from overlay.rtnetlink import ROUTE
-from overlay.topology import DETOUR_MTU_BYTES
+from overlay.topology import NAT_TUNNEL_MTU_BYTES
 from overlay.tunnel import HOST, MISSING, Device, Tunnel, greet, is_there
 from swarmlet.cluster.session import NodeView
 from swarmlet.files.trees import remove_all
-from swarmlet.model import NodeId, detour_port
+from swarmlet.model import NodeId, nat_tunnel_port
 from swarmlet.network.encryption import (
     LOOK,
     SETTLE,
@@ -36,9 +36,9 @@ from swarmlet.network.interfaces import is_own
 from swarmlet.network.natpeers import (
     KEEPALIVE,
     choose_address,
-    detour_peers,
-    is_detour,
-    needs_detour,
+    is_in_nat_tunnel,
+    nat_tunnel_peers,
+    needs_nat_tunnel,
     route_mtu_bytes,
 )
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
@@ -52,12 +52,12 @@ FILE = "detour"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TunnelEnd:
-    """*card*: this host's own address when a manager saw it come from another; "" if none did."""
+    """*local_address*: this host's own, if a manager saw it come from another; else empty."""
 
     private_key: str  # Base64
     public_key: str
     address: str
-    card: str = ""
+    local_address: str = ""
 
 
 class NatTunnel:
@@ -89,12 +89,12 @@ class NatTunnel:
         try:
             self._end = self._stored = read_record(self._file, TunnelEnd)
         except (DamagedRecord, OSError) as exc:
-            logger.warning("detour begins again reason=%s", exc)
+            logger.warning("NAT tunnel begins again reason=%s", exc)
 
     @property
     def own_address(self) -> str:
         """Where others reach this node, if it is behind a router; else ""."""
-        return self._end.address if self._end is not None and self._end.card else ""
+        return self._end.address if self._end is not None and self._end.local_address else ""
 
     @property
     def facts(self) -> tuple[str, str]:
@@ -106,22 +106,24 @@ class NatTunnel:
         peers = self._tunnel.peers if self._tunnel is not None else ()
         return next((peer.address for peer in peers if address in peer.beyond), "")
 
-    def hear(self, seen: str, card: str) -> bool:
-        """A manager sees this host, whose address is *card*, come from the address *seen*.
+    def hear(self, seen: str, local_address: str) -> bool:
+        """A manager sees this host, whose address is *local_address*, come from the address *seen*.
 
         Return whether others reach it elsewhere from now on.
         """
-        if not seen or ip_address(seen).version == 6 or ip_address(card).version == 6:
+        if not seen or ip_address(seen).version == 6 or ip_address(local_address).version == 6:
             return False
-        if is_detour(ip_address(seen)):  # on that way no router shows
+        if is_in_nat_tunnel(ip_address(seen)):  # on that way no router shows
             return False
         before = self.own_address
         if not is_own(seen):
             if self._end is not None or self._make_end(()):
                 assert self._end is not None
-                self._end = replace(self._end, card=card)
-        elif before and self._end is not None and self._end.card != card:
-            self._end = replace(self._end, card="")  # it has moved, and nothing is in between
+                self._end = replace(self._end, local_address=local_address)
+        elif before and self._end is not None and self._end.local_address != local_address:
+            self._end = replace(
+                self._end, local_address=""
+            )  # it has moved, and nothing is in between
         self.is_stranded = self._end is None and not is_own(seen)
         self._bell.ring()
         return self.own_address != before
@@ -131,7 +133,7 @@ class NatTunnel:
         own = next((node for node in nodes if node.id == self._own), None)
         behind = bool(self.own_address)
         wanted = None
-        if own is not None and (behind or any(map(needs_detour, nodes))):
+        if own is not None and (behind or any(map(needs_nat_tunnel, nodes))):
             if self._end is None or self._end.address != choose_address(self._own, nodes):
                 self._make_end(nodes)
             if self._end is not None:
@@ -166,18 +168,18 @@ class NatTunnel:
         self, end: TunnelEnd, port: int, nodes: Collection[NodeView], alive: Collection[NodeId]
     ) -> Tunnel:
         device = Device(
-            link=Naming().detour_link,
+            link=Naming().nat_tunnel_link,
             private_key=end.private_key,
-            port=detour_port(port),
+            port=nat_tunnel_port(port),
             address=end.address,
         )
         return Tunnel(
             namespace=str(HOST),
             devices=(device,),
             gone=(),
-            mtu_bytes=DETOUR_MTU_BYTES,
-            peers=detour_peers(nodes, self._own, behind=bool(end.card), alive=alive),
-            route=str(DETOURS),
+            mtu_bytes=NAT_TUNNEL_MTU_BYTES,
+            peers=nat_tunnel_peers(nodes, self._own, behind=bool(end.local_address), alive=alive),
+            route=str(NAT_TUNNEL_SUBNET),
             route_mtu_bytes=route_mtu_bytes(nodes),
         )
 
@@ -204,7 +206,7 @@ class NatTunnel:
                 while self._tunnel is not None:
                     await trio.lowlevel.wait_readable(sock)
                     # A try that fails causes notices itself: the next one waits for its time.
-                    if tells_of_loss(sock, Naming().detour_link) and not self.fault:
+                    if tells_of_loss(sock, Naming().nat_tunnel_link) and not self.fault:
                         await trio.sleep(SETTLE)
                         self._bell.ring()
                         await trio.sleep(NOTICE_SECONDS)
@@ -241,13 +243,17 @@ class NatTunnel:
             await trio.to_thread.run_sync(write_record, self._file, end)
             self._stored = end
         except OSError as exc:
-            logger.warning("key of the detour not stored reason=%s", exc)
+            logger.warning("key of the NAT tunnel not stored reason=%s", exc)
 
     async def _see_to_device(self) -> None:
-        tunnel, link = self._tunnel, Naming().detour_link
+        tunnel, link = self._tunnel, Naming().nat_tunnel_link
         if tunnel is None:
             tunnel = Tunnel(
-                namespace=str(HOST), devices=(), gone=(link,), mtu_bytes=DETOUR_MTU_BYTES, peers=()
+                namespace=str(HOST),
+                devices=(),
+                gone=(link,),
+                mtu_bytes=NAT_TUNNEL_MTU_BYTES,
+                peers=(),
             )
             if self._made == tunnel or not is_there(link):
                 return
@@ -257,9 +263,9 @@ class NatTunnel:
         self._made = None  # a try that fails may have changed a part
         if fault := await self._review.make(tunnel):
             if fault != self.fault:
-                logger.warning("detour not made reason=%s", fault)
+                logger.warning("NAT tunnel not made reason=%s", fault)
         else:
-            logger.info("detour made peers=%d", len(tunnel.peers))
+            logger.info("NAT tunnel made peers=%d", len(tunnel.peers))
             self._made = tunnel
             self._changed()
         self.fault = fault

@@ -26,7 +26,7 @@ from overlay.topology import IPV6_MTU_BYTES_MIN, WIREGUARD_OVERHEAD_BYTES, IPAdd
 from swarmlet.cluster.session import NodeView
 from swarmlet.network.discovery import ip
 from swarmlet.network.interfaces import mtu_toward
-from swarmlet.network.natpeers import is_detour, place_of
+from swarmlet.network.natpeers import is_in_nat_tunnel, place_of
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Notifier, for_each, wait_any
 
@@ -106,8 +106,8 @@ def _checksum(data: bytes) -> int:
 
 #: No path is taken for narrower than IPv6 allows. What loses such pings is a firewall, more likely.
 FLOOR_BYTES = IPV6_MTU_BYTES_MIN
-#: What such a path leaves within the detour.
-DETOUR_FLOOR_BYTES = FLOOR_BYTES - WIREGUARD_OVERHEAD_BYTES
+#: What such a path leaves within the NAT tunnel.
+NAT_TUNNEL_FLOOR_BYTES = FLOOR_BYTES - WIREGUARD_OVERHEAD_BYTES
 #: How often a size must arrive while all larger ones are lost. With half of all pings lost, one
 #: search in some thousands ends too low by chance, and the next one puts it right.
 CONFIRMATIONS = 12
@@ -226,7 +226,7 @@ class PathMtus:
         if is_fresh and not last.is_doubted(address):
             return
         believed = mtu_toward(address)
-        floor = DETOUR_FLOOR_BYTES if is_detour(address) else FLOOR_BYTES
+        floor = NAT_TUNNEL_FLOOR_BYTES if is_in_nat_tunnel(address) else FLOOR_BYTES
         try:
             async with open_echo(address) as echo:
                 found = await search(partial(_round, echo), top, last.narrow_bytes, floor)

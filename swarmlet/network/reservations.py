@@ -1,4 +1,4 @@
-"""Sockets that keep other programs off the ports which containers run by hand have published.
+"""Sockets that keep other programs off the ports which standalone containers have published.
 
 The kernel translates what comes to those ports, so no client gets here. But programs find a free
 port by binding one, and a program that has a port keeps it (host.py): without these sockets

@@ -20,10 +20,9 @@ from operator import attrgetter
 
 from overlay.memo import Memo
 from overlay.topology import (
-    DETOUR_MTU_BYTES,
+    NAT_TUNNEL_MTU_BYTES,
     Alias,
     Attachment,
-    Detour,
     GatewayPort,
     HostPort,
     Ingress,
@@ -32,6 +31,7 @@ from overlay.topology import (
     IPNetwork,
     Listener,
     Name,
+    NatTunnelAccess,
     Network,
     NetworkId,
     Protocol,
@@ -60,7 +60,7 @@ from swarmlet.model import (
     NodeId,
     PortConfig,
     ServiceId,
-    detour_port,
+    nat_tunnel_port,
     tunnel_port,
 )
 from swarmlet.model.networkoptions import endpoint_settings
@@ -78,7 +78,7 @@ from swarmlet.network.local import (
     manages_network,
     way_out_6,
 )
-from swarmlet.network.natpeers import is_detour, needs_detour, place_of
+from swarmlet.network.natpeers import is_in_nat_tunnel, needs_nat_tunnel, place_of
 from swarmlet.network.tunnelkeys import tunnels
 from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.unusable import UnusableTemplate
@@ -204,7 +204,7 @@ def build(
     memo.turn()
     nodes = {node.id: node for node in assignment.all(Kind.NODE, NodeView)}
     here = ip(address)
-    if own in nodes and nodes[own].data_address and not is_detour(here):
+    if own in nodes and nodes[own].data_address and not is_in_nat_tunnel(here):
         here = ip(nodes[own].data_address)  # as the others were told
     vteps = {id_: ip(place_of(node, here)) for id_, node in nodes.items() if node.address}
     vteps[own] = here
@@ -254,8 +254,8 @@ def build(
     of_tasks = (e for e in endpoints if e.node == own and not networks[e.network].ingress)
     made = with_own_names(made, of_tasks, services, nodes[own].name if own in nodes else "", names)
     mtus_bytes = [n.underlay_mtu for n in nodes.values() if n.underlay_mtu]
-    if any(map(needs_detour, nodes.values())):
-        mtus_bytes.append(DETOUR_MTU_BYTES)
+    if any(map(needs_nat_tunnel, nodes.values())):
+        mtus_bytes.append(NAT_TUNNEL_MTU_BYTES)
     return Topology(
         underlay=Underlay(
             address=vteps[own],
@@ -300,7 +300,7 @@ def build(
         ingress=_ingress(nodes.values(), networks, vteps),
         names=names,
         tunnels=tunnels(nodes.values(), vteps),
-        detour=_detour(assignment, nodes, own),
+        nat_tunnel=_nat_tunnel(assignment, nodes, own),
         masked=frozenset(vteps[node] for node in silent),
     )
 
@@ -310,14 +310,16 @@ def _data_path_port(assignment: Assignment) -> int:
     return cluster.data_path_port if cluster is not None else 4789
 
 
-def _detour(assignment: Assignment, nodes: Mapping[NodeId, NodeView], own: NodeId) -> Detour | None:
-    """Others may reach the ports between nodes by the detour, if a node needs one."""
+def _nat_tunnel(
+    assignment: Assignment, nodes: Mapping[NodeId, NodeView], own: NodeId
+) -> NatTunnelAccess | None:
+    """Others may reach the ports between nodes by the NAT tunnel, if a node needs one."""
     address = nodes[own].detour_address if own in nodes else ""
-    if not address or not any(map(needs_detour, nodes.values())):
+    if not address or not any(map(needs_nat_tunnel, nodes.values())):
         return None
     ports = {node.port for node in nodes.values()}
     tunnels = {tunnel_port(port, number) for port in ports for number in (0, 1)}
-    return Detour(
+    return NatTunnelAccess(
         address=ip(address), ports=tuple(sorted({*ports, *tunnels, _data_path_port(assignment)}))
     )
 
@@ -331,8 +333,8 @@ def _swarm_ports(
     ports = [own.port, _data_path_port(assignment)]
     if any(network.encrypted for network in assignment.all(Kind.NETWORK, NetworkView)):
         ports += [tunnel_port(own.port, number) for number in (0, 1)]
-    if any(map(needs_detour, nodes)):
-        ports.append(detour_port(own.port))
+    if any(map(needs_nat_tunnel, nodes)):
+        ports.append(nat_tunnel_port(own.port))
     return frozenset(
         {
             Listener(protocol=Protocol.TCP, port=own.port),
@@ -391,7 +393,7 @@ def _sandboxes(
             if a.network in known
         )
 
-    def by_hand(sandbox: LocalSandbox) -> Sandbox:
+    def standalone(sandbox: LocalSandbox) -> Sandbox:
         return local_sandbox(sandbox, attachments_of(sandbox), gateway, gateways[sandbox.id])
 
     for task in tasks:
@@ -407,7 +409,7 @@ def _sandboxes(
     for sandbox in local.sandboxes:
         on = [(a.network in known, networks.get(a.network)) for a in sandbox.attachments]
         place = gateway, gateways[sandbox.id]
-        yield memo.make(sandbox.id, (sandbox, on, place), partial(by_hand, sandbox))
+        yield memo.make(sandbox.id, (sandbox, on, place), partial(standalone, sandbox))
 
 
 def _sandbox(
@@ -551,7 +553,7 @@ def port_name(protocol: Protocol, port: int) -> str:
 def _is_taken(
     port: PublishedPort | HostPort, local: Mapping[tuple[Protocol, int], list[HostPort]]
 ) -> bool:
-    """Whether a container that was run by hand had the port first: it keeps it, as a program would.
+    """Whether a standalone container had the port first: it keeps it, as a program would.
 
     One that is published on some address only leaves the others.
     """

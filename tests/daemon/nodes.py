@@ -23,7 +23,7 @@ async def founder(folder: Path, advertise: str = "127.0.0.1", listen: str = "") 
     request = InitRequest(listen=listen, advertise=advertise)
     membership, credentials, founding = await found_cluster(request, settings, vault)
     network = Mock(gateway=ip_network(GATEWAY_SUBNET), underlay_mtu=1500, tunnel_keys=())
-    network.detour = Mock(own_address="", facts=("", ""))
+    network.nat_tunnel = Mock(own_address="", facts=("", ""))
     node = Node(
         settings=settings,
         membership=membership,

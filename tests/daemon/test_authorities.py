@@ -45,7 +45,7 @@ async def test_a_node_behind_a_router_warns_if_it_listens_at_one_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     with closing(await founder(tmp_path)) as node:
-        monkeypatch.setattr(node._network.detour, "own_address", "240.0.0.1")
+        monkeypatch.setattr(node._network.nat_tunnel, "own_address", "240.0.0.1")
         for host, warns in ("0.0.0.0", False), ("127.0.0.1", True):
             node._listen = host, 7947
             node._welcomed(Mock(), Mock(node=None, certificate=None))

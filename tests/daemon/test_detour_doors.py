@@ -35,7 +35,7 @@ async def test_it_listens_at_its_present_address_there_unless_it_keeps_to_loopba
         async with trio.open_nursery() as nursery:
             await nursery.start(node._serve, first)
             for own in (*hosts, ""):
-                monkeypatch.setattr(node._network.detour, "own_address", own)
+                monkeypatch.setattr(node._network.nat_tunnel, "own_address", own)
                 await trio.sleep(2 * listeners.LISTEN_RETRY)
                 for host in hosts:
                     assert listens(host, node.port) is (is_card and host == own)

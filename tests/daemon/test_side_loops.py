@@ -68,7 +68,7 @@ async def test_a_loop_begins_again_until_it_returns(
     assert (loop.call_count, trio.current_time(), tracebacks(caplog)) == (3, 2 * LOOP_PAUSE, 1)
 
 
-@pytest.mark.parametrize("side", ["surroundings", "_encryption", "detour", "_paths"])
+@pytest.mark.parametrize("side", ["surroundings", "_encryption", "nat_tunnel", "_paths"])
 async def test_loops_of_the_network(
     autojump_clock: MockClock,
     side: str,
@@ -86,7 +86,7 @@ async def test_a_detour_that_fails_keeps_no_sandbox_from_its_network(
     autojump_clock: MockClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with slow_host(tmp_path, monkeypatch) as host:
-        set_at(host, "detour.want", Mock(side_effect=ValueError))
+        set_at(host, "nat_tunnel.want", Mock(side_effect=ValueError))
         await trio.sleep(SLOW / 2)
         assert await host.attach("late") == host.path_of("late")
 

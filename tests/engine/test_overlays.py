@@ -56,7 +56,7 @@ class Host:
         await self.bell.wait_beyond(0)
 
     async def wait_endpoint(self, id_: str, mac: str) -> EndpointView:
-        found = self.assignment.endpoints_by_hand[id_]
+        found = self.assignment.standalone_endpoints[id_]
         assert found.mac == mac
         return found
 
@@ -85,7 +85,7 @@ class Host:
         self.asked.append(f"join {asked.asked_address} {' '.join(names)}")
         if self.refusals:
             raise self.refusals.pop()
-        known = self.assignment.endpoints_by_hand.get(ENDPOINT)
+        known = self.assignment.standalone_endpoints.get(ENDPOINT)
         address = asked.asked_address or "10.128.0.9"
         mac = known.mac if known else asked.asked_mac or MAC
         ipv6 = known.address_ipv6 if known else asked.asked_ipv6
@@ -175,7 +175,7 @@ async def test_a_network_that_refuses_keeps_a_container_off_no_other(autojump_cl
     table[DB].record = record.changed(config=replace(record.config, attachments=both))
     with trio.move_on_after(1):
         await overlays.run(AsyncMock(), AsyncMock())
-    assert ENDPOINT in host.assignment.endpoints_by_hand
+    assert ENDPOINT in host.assignment.standalone_endpoints
 
 
 async def test_a_container_waits_until_its_host_knows_its_swarm_again(
@@ -201,7 +201,7 @@ async def test_a_new_name_is_told_once_a_manager_answers(autojump_clock) -> None
             await trio.sleep(1)
             table[DB].record = table[DB].record.changed(name="store")
             await overlays.rename(table[DB].record)
-    assert host.assignment.endpoints_by_hand[ENDPOINT].names == ("store", DB[:12])
+    assert host.assignment.standalone_endpoints[ENDPOINT].names == ("store", DB[:12])
     assert [asked.split()[0] for asked in host.asked] == ["join"] * 3
 
 
@@ -211,7 +211,7 @@ async def test_what_a_backup_has_of_an_earlier_run_is_put_right(autojump_clock, 
     host.tell(ENDPOINT, **earlier)
     with trio.move_on_after(60):
         await on_shop(host, up=True)[0].run(AsyncMock(), AsyncMock())
-    told = host.assignment.endpoints_by_hand[ENDPOINT]
+    told = host.assignment.standalone_endpoints[ENDPOINT]
     assert (told.address, told.mac, len(host.asked)) == ("10.128.0.9", MAC, 2)
 
 

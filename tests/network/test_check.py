@@ -30,7 +30,7 @@ class Host:
 
     def __init__(self, *more):
         self.assignment = usual(*more)
-        self.detour = SimpleNamespace(fault="", is_stranded=False)
+        self.nat_tunnel = SimpleNamespace(fault="", is_stranded=False)
         self.topology = built(self.assignment)
 
     def path_of(self, sandbox):
@@ -198,7 +198,7 @@ async def test_behind_a_router_the_detour_and_the_relay_are_named(monkeypatch):
     a, c = (replace(one, address=one.detour_address) for one in (a, c))
     host = Host(*((Kind.NODE, one.id, one) for one in (a, b, c)))
     host.topology = built(host.assignment, address=a.address)
-    host.detour.relay_to = {c.address: b.detour_address}.get
+    host.nat_tunnel.relay_to = {c.address: b.detour_address}.get
     faults = await faults_with(monkeypatch, {"240.0.0.2", "10.128.0.6", "10.128.0.7"}, host=host)
     assert {fault.hop for fault in faults} == {"detour"}
     faults = await faults_with(monkeypatch, set(), probes.SILENT, host)
@@ -356,20 +356,20 @@ async def test_a_host_says_why_it_has_no_device_of_wireguard(monkeypatch, is_nee
     vault = Kind.NETWORK, SHOP, replace(network(SHOP), encrypted=True)
     hidden = Kind.NODE, "c", replace(node("c", 3), address="240.0.0.3", detour_address="240.0.0.3")
     host = Host(vault, hidden) if is_needed else Host()
-    host.tunnel_fault, host.detour.fault = "7949 is in use", "7950 is in use"
+    host.tunnel_fault, host.nat_tunnel.fault = "7949 is in use", "7950 is in use"
     found = {fault.hop: fault.advice for fault in await faults_with(monkeypatch, set(), host=host)}
     assert found == (
-        {"WireGuard": host.tunnel_fault, "detour": host.detour.fault} if is_needed else {}
+        {"WireGuard": host.tunnel_fault, "detour": host.nat_tunnel.fault} if is_needed else {}
     )
 
 
 async def test_a_host_behind_a_router_is_told_what_to_install(monkeypatch, tmp_path):
     monkeypatch.setattr(nattunnel, "is_own", lambda _: False)
     host = Host()
-    host.detour = nattunnel.NatTunnel(tmp_path, lambda: None)
+    host.nat_tunnel = nattunnel.NatTunnel(tmp_path, lambda: None)
     for is_installed in False, True:
         monkeypatch.setattr(nattunnel, "can_encrypt", Mock(return_value=is_installed))
-        host.detour.hear("198.51.100.9", "192.168.1.10")
+        host.nat_tunnel.hear("198.51.100.9", "192.168.1.10")
         faults = await faults_with(monkeypatch, set(), host=host)
         assert any("install wireguard-go" in one.advice for one in faults) is not is_installed
 

@@ -7,11 +7,11 @@ from unittest.mock import AsyncMock, Mock
 
 import trio
 
-from overlay.naming import DETOURS
+from overlay.naming import NAT_TUNNEL_SUBNET
 from swarmlet.cluster.session import Kind, NodeView
 from swarmlet.model import NodeId
 from swarmlet.network import nattunnel
-from swarmlet.network.natpeers import choose_address, detour_peers, needs_detour, place_of
+from swarmlet.network.natpeers import choose_address, nat_tunnel_peers, needs_nat_tunnel, place_of
 from tests.doubles import do_without_threads
 from tests.network.test_controller import SLOW, SlowKernel, slow_host
 from tests.network.test_topology import assignment
@@ -38,19 +38,19 @@ PLACES = {one.id: one.detour_address for one in NODES}
 
 def relay_between(one: str, other: str, silent: tuple[str, ...] = ()) -> str:
     """The peer by which *one* sends to *other*, for both are behind routers."""
-    peers = detour_peers(NODES, NodeId(one), behind=True, alive=PLACES.keys() - silent)
+    peers = nat_tunnel_peers(NODES, NodeId(one), behind=True, alive=PLACES.keys() - silent)
     (relay,) = (peer for peer in peers if PLACES[NodeId(other)] in peer.beyond)
     return relay.key
 
 
 def test_who_is_reached_by_all_only_waits_for_those_behind_routers() -> None:
-    peers = detour_peers(NODES, NodeId("p1"), behind=False)
+    peers = nat_tunnel_peers(NODES, NodeId("p1"), behind=False)
     assert {peer.key for peer in peers} == {f"key of {id_}" for id_ in HIDDEN}
     assert {(peer.endpoint, peer.beyond, peer.keepalive) for peer in peers} == {("", (), 0)}
 
 
 def test_who_is_behind_a_router_dials_all_others_again_and_again() -> None:
-    peers = detour_peers(NODES, NodeId("s1"), behind=True)
+    peers = nat_tunnel_peers(NODES, NodeId("s1"), behind=True)
     assert {peer.endpoint for peer in peers} == set(KNOWN.values())
     assert all(peer.keepalive and peer.port == 7950 for peer in peers)
 
@@ -69,7 +69,7 @@ def test_both_ends_find_the_same_node_between_them_and_another_when_it_is_silent
 def test_an_address_is_one_nodes_alone_and_stays() -> None:
     first, second = NODES[0], NODES[1]
     taken = second.detour_address
-    assert ip_address(taken) in DETOURS
+    assert ip_address(taken) in NAT_TUNNEL_SUBNET
     assert choose_address(second.id, NODES) == taken
     thief = NodeView(id=NodeId("a"), name="", address="", port=0, detour_address=taken)
     assert choose_address(second.id, [thief]) not in ("", taken), "the lesser id keeps it"
@@ -78,8 +78,8 @@ def test_an_address_is_one_nodes_alone_and_stays() -> None:
 
 def test_networks_send_to_where_the_answer_can_come_from() -> None:
     public, hidden = NODES[0], NODES[-1]
-    assert needs_detour(hidden)
-    assert not needs_detour(public)
+    assert needs_nat_tunnel(hidden)
+    assert not needs_nat_tunnel(public)
     here, behind = ip_address(KNOWN["p2"]), ip_address(PLACES[NodeId("s1")])
     assert place_of(public, here) == public.address
     assert place_of(public, behind) == public.detour_address
@@ -103,12 +103,12 @@ async def test_a_node_that_has_left_relays_no_more(tmp_path, monkeypatch, autoju
     monkeypatch.setattr("swarmlet.network.pathmtu.PathMtus.want", lambda *_: None)
     monkeypatch.setattr(SlowKernel, "converge", AsyncMock())
     async with slow_host(tmp_path, monkeypatch, "s1") as host:
-        host.detour.hear("198.51.100.9", "192.168.1.10")
+        host.nat_tunnel.hear("198.51.100.9", "192.168.1.10")
         host.assign(assignment(*((Kind.NODE, one.id, one) for one in NODES)))
         for last in map(NodeId, KNOWN):
             host.mask(alive={last}, dead=frozenset())
             await trio.sleep(SLOW)
-            assert host.detour.relay_to(PLACES[NodeId("s2")]) == PLACES[last]
+            assert host.nat_tunnel.relay_to(PLACES[NodeId("s2")]) == PLACES[last]
 
 
 async def test_a_change_of_relay_that_failed_halfway_is_undone(

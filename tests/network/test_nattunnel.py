@@ -17,13 +17,13 @@ pytestmark = [pytest.mark.level4, pytest.mark.skipif(not can_encrypt(), reason=M
 STORY = """
 import math, pathlib, sys, trio
 sys.path.insert(0, sys.argv[2])
-from swarmlet.network import nattunnel as detour
-from swarmlet.util.waiting import Bell
+from swarmlet.network import nattunnel
+from swarmlet.util.waiting import Notifier
 from tests.network.test_topology import node
 
 async def main():
-    detour.LOOK, detour.NOTICE_SECONDS, made = math.inf, 0, Bell()
-    end, own = detour.NatTunnel(pathlib.Path(sys.argv[1]), made.ring), node("a", 1)
+    nattunnel.LOOK, nattunnel.NOTICE_SECONDS, made = math.inf, 0, Notifier()
+    end, own = nattunnel.NatTunnel(pathlib.Path(sys.argv[1]), made.ring), node("a", 1)
     end.begin(own.id)
     end.hear("198.51.100.9", "192.168.1.10")
     end.want([own], ())
@@ -41,11 +41,11 @@ trio.run(main)
 ENCRYPTED = """
 import ipaddress, math, pathlib, sys, trio
 from overlay import naming, netns
-from swarmlet.agent import encryption
-from swarmlet.util.waiting import Bell
+from swarmlet.network import encryption
+from swarmlet.util.waiting import Notifier
 
 async def main():
-    folder, made, make = pathlib.Path(sys.argv[1]), Bell(), encryption.make_tunnel
+    folder, made, make = pathlib.Path(sys.argv[1]), Notifier(), encryption.make_tunnel
     path = folder / "netns" / naming.TUNNEL_NAMESPACE
     netns.run_in_thread(lambda: netns.create(path))
 
@@ -72,7 +72,7 @@ trio.run(main)
 """
 
 
-async def test_what_another_program_takes_of_the_detour_is_noticed() -> None:
+async def test_what_another_program_takes_of_the_nat_tunnel_is_noticed() -> None:
     async with Lab(1) as lab:
         (host,) = lab.hosts
         await host.run(sys.executable, "-c", STORY, str(lab.folder), str(Path(__file__).parents[2]))

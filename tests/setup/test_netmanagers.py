@@ -36,7 +36,7 @@ def problems() -> str:
 
 def test_the_interfaces_are_those_that_the_daemon_makes() -> None:
     ours = Naming()
-    assert {ours.gateway_link, ours.ingress_link, ours.detour_link} < set(netmanagers.LINKS)
+    assert {ours.gateway_link, ours.ingress_link, ours.nat_tunnel_link} < set(netmanagers.LINKS)
     assert fnmatch.filter(netmanagers.LINKS, ours.internal_links)
 
 

@@ -24,7 +24,7 @@ from swarmlet.docker.units import NO, YES
 from swarmlet.engine.errors import Forbidden, Invalid
 from swarmlet.engine.networks.addressing import MASQUERADE_OPTION, gateway_of, has_named_link
 from swarmlet.engine.records import NETWORKS_FILE, LocalNetwork, LocalNetworks
-from swarmlet.model.networkoptions import PARENT_OPTION, card_of
+from swarmlet.model.networkoptions import PARENT_OPTION, split_parent
 from swarmlet.network.host import NAMING
 from swarmlet.network.interfaces import is_own
 from swarmlet.util.numerals import SHORT_ID
@@ -126,7 +126,7 @@ def prepare(network: LocalNetwork) -> None:
     elif network.host_bridge:
         _have_bridge(network)
     elif network.parent:
-        check_parent(card_of(network.parent)[0] if network.vlan else network.parent)
+        check_parent(split_parent(network.parent)[0] if network.vlan else network.parent)
 
 
 def _have_bridge(network: LocalNetwork) -> None:
@@ -179,9 +179,9 @@ def giving_addresses(state_dir: Path) -> list[LocalNetwork]:
 
 def vlan_of(parent: str) -> int:
     """Return the VLAN for which *parent* is to be made; 0 if it is there. Raises Invalid."""
-    card, vlan = card_of(parent)
+    interface, vlan = split_parent(parent)
     names = {name for _, name in socket.if_nameindex()}
-    if not vlan or parent in names or card not in names:
+    if not vlan or parent in names or interface not in names:
         check_parent(parent)
         return 0
     if not knows(VLAN):

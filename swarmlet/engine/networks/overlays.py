@@ -214,7 +214,7 @@ class Overlays:
                 is_done &= await self._get_back(guest, partial(readdress, guest))
             if is_done:
                 self._refused.clear()
-            self._left &= self._host.assignment.endpoints_by_hand.keys()
+            self._left &= self._host.assignment.standalone_endpoints.keys()
             with trio.move_on_after(float("inf") if is_done else RETRY):
                 await self._host.wait_wished(wish)
             await trio.sleep(min(REST_EACH * len(self._told), REST_MAX))
@@ -229,7 +229,7 @@ class Overlays:
         is_told = self._host.node and not self._host.assignment.remembered
         if not (joined and is_told):
             return []
-        told, owner = self._host.assignment.endpoints_by_hand, _owner(record.id)
+        told, owner = self._host.assignment.standalone_endpoints, _owner(record.id)
 
         def is_known(has: Attachment) -> bool:
             if (id_ := endpoint_id(owner, has.network)) in self._left:
@@ -309,7 +309,7 @@ class Overlays:
     @property
     def _told(self) -> Mapping[str, Lease]:
         """What this node was told of its own containers, without what was given back since."""
-        own, told = self._host.node, self._host.assignment.endpoints_by_hand
+        own, told = self._host.node, self._host.assignment.standalone_endpoints
         return {id_: e for id_, e in told.items() if e.node == own and id_ not in self._left}
 
 

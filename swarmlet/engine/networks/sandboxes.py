@@ -51,7 +51,7 @@ class Sandboxes:
         executor: Executor,
         tasks: Callable[[], Iterable[ContainerRecord]],
     ) -> None:
-        """*tasks* gives those that were connected to networks by hand."""
+        """*tasks* gives those that a user has connected to networks."""
         self._tasks = tasks
         self._table = table
         self._networks = networks

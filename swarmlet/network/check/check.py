@@ -34,7 +34,7 @@ from overlay.tunnel import MISSING
 from overlay.underlay import OVERHEAD_BYTES
 from swarmlet.cluster.session import EndpointView, Kind, NetworkView, NodeView
 from swarmlet.engine.records import DEFAULT_NETWORK, ContainerRecord
-from swarmlet.model import detour_port, tunnel_port
+from swarmlet.model import nat_tunnel_port, tunnel_port
 from swarmlet.network.check.local import LocalCheck, default_bridge, segments
 from swarmlet.network.check.probes import (
     AT_ONCE,
@@ -57,7 +57,7 @@ from swarmlet.network.encryption import BEGINS
 from swarmlet.network.helper import HelperFailed, run_helper
 from swarmlet.network.host import NAMING
 from swarmlet.network.interfaces import is_unplugged, source_toward, way_to
-from swarmlet.network.natpeers import is_detour, needs_detour, place_of
+from swarmlet.network.natpeers import is_in_nat_tunnel, needs_nat_tunnel, place_of
 
 # What `net check` can tell of IPv6 without sending anything.
 
@@ -123,7 +123,7 @@ class NetCheck:
         self._faults: list[Fault] = []
         self._notes: list[str] = []
         self._silent: dict[str, str] = {}  # hosts whose daemons do not answer, and how
-        self._undialled: set[str] = set()  # hosts that answer, but not by the detour
+        self._undialled: set[str] = set()  # hosts that answer, but not by the NAT tunnel
         self._misrouted: set[IPAddress] = set()  # this host's addresses that no route sends from
         self._unready: list[EndpointView] = []  # perhaps without interfaces, as during a pull
         self._unheard: set[str] = set()
@@ -161,7 +161,9 @@ class NetCheck:
         if self._only or 6 not in topology.ingress_subnets or underlay.address.version == 6:
             return None
         with suppress(OSError):
-            return read_ipv6_beside(underlay.card or underlay.address) or source_toward(FAR_AWAY)
+            return read_ipv6_beside(underlay.local_address or underlay.address) or source_toward(
+                FAR_AWAY
+            )
         return None
 
     async def run_by_ipv6(self, address: IPAddress) -> Checked:
@@ -265,14 +267,14 @@ class NetCheck:
 
     def _check_tunnels(self) -> None:
         """What this host knows of its own devices. To others they look like closed ports."""
-        fault, detour = self._host.tunnel_fault, self._host.detour
+        fault, nat_tunnel = self._host.tunnel_fault, self._host.nat_tunnel
         if fault not in ("", BEGINS) and any(network.encrypted for network in self._networks):
             self._fault("", "this host", "WireGuard", fault)
-        if self._nodes and detour.is_stranded:
+        if self._nodes and nat_tunnel.is_stranded:
             advice = f"it is behind a router, and {MISSING}"
             self._fault("", "this host", "detour", advice)
-        elif detour.fault and any(map(needs_detour, self._nodes.values())):
-            self._fault("", "this host", "detour", detour.fault)
+        elif nat_tunnel.fault and any(map(needs_nat_tunnel, self._nodes.values())):
+            self._fault("", "this host", "detour", nat_tunnel.fault)
 
     async def _missing(self) -> frozenset[Resource]:
         """What the networks' bridges should have, and a second reader does not find there."""
@@ -325,13 +327,14 @@ class NetCheck:
                 cause = "its daemon does not run, or it has left the swarm (then `node rm` it)"
             elif await trio.to_thread.run_sync(is_unplugged, node.address):
                 cause = "this host's network interface is down, or its cable is out"
-            elif needs_detour(node) and (relay := self._relay_to(vtep)):
+            elif needs_nat_tunnel(node) and (relay := self._relay_to(vtep)):
                 cause = (
                     f"it is off, or {relay.name}, which relays between the two routers, does not: "
-                    f"open UDP {detour_port(relay.port)} there, and let it forward on swl-detour"
+                    f"open UDP {nat_tunnel_port(relay.port)} there, "
+                    "and let it forward on swl-detour"
                 )
-            elif needs_detour(node):
-                port = detour_port(node.port)
+            elif needs_nat_tunnel(node):
+                port = nat_tunnel_port(node.port)
                 cause = (
                     f"it is off, has left, or cannot dial UDP {port} here from behind its router"
                 )
@@ -340,13 +343,13 @@ class NetCheck:
             )
         elif (
             vtep != node.address
-            and is_detour(end := ip_address(vtep))
+            and is_in_nat_tunnel(end := ip_address(vtep))
             and not await ping(HOST, end)
         ):
             self._undialled.add(vtep)
 
     def _relay_to(self, vtep: str) -> NodeView | None:
-        return self._nodes.get(self._host.detour.relay_to(vtep))
+        return self._nodes.get(self._host.nat_tunnel.relay_to(vtep))
 
     def _source_on(self, network: Network, besides: Collection[str] = ()) -> Path | None:
         """A namespace of this host that is on the network; None if none is."""
@@ -467,7 +470,9 @@ class NetCheck:
                     advice = f"it is silent by IPv{version} alone: it has that off, or drops it"
                 self._fault(network.name, f"{end} on {name}", "container", advice)
         elif node is not None and vtep in self._undialled:
-            advice = f"this host is behind a router: open UDP {detour_port(node.port)} on {name}"
+            advice = (
+                f"this host is behind a router: open UDP {nat_tunnel_port(node.port)} on {name}"
+            )
             self._fault(network.name, to, "detour", advice)
         elif network.encrypted:
             port = tunnel_port(node.port, 0) if node is not None else 0
@@ -599,7 +604,7 @@ async def check(
 ) -> Checked:
     """Look from this host; *only* at the network of that name or id.
 
-    *records* are of the containers that were made by hand. Tasks that their nodes call
+    *records* are of the standalone containers. Tasks that their nodes call
     *attached* must answer, ready or not.
     """
     topology = host.topology

@@ -23,7 +23,7 @@ from overlay.sockets import read_listeners
 from overlay.topology import Listener, Protocol
 from swarmlet.cluster.session import ClusterView, Kind, NodeView, ServiceView, TaskAssignment
 from swarmlet.engine.records import ContainerRecord
-from swarmlet.model import detour_port, tunnel_port
+from swarmlet.model import nat_tunnel_port, tunnel_port
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.host import programs_of, serves
 from swarmlet.util.records import dataclass
@@ -225,7 +225,7 @@ def _of_swarm(host: HostNetwork) -> Iterator[tuple[tuple[str, int], str]]:
             yield (protocol, own.port), "the nodes reach each other there: listen"
         for number in (0, 1):
             yield ("udp", tunnel_port(own.port, number)), "encrypted networks between the nodes"
-        yield ("udp", detour_port(own.port)), "nodes behind routers, which dial this one"
+        yield ("udp", nat_tunnel_port(own.port)), "nodes behind routers, which dial this one"
 
 
 def _programs(own: Set[int], lasting: Set[Listener]) -> _Programs:

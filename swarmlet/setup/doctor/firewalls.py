@@ -63,7 +63,7 @@ def firewall(
     udp = (data_path_port, *(tunnel_ports(port) if encrypts else ()))
     if os.geteuid() == 0:
         try:
-            named, card = named_links(Naming()), card_of(address)
+            named, card = named_links(Naming()), split_parent(address)
             seen = _look(open_nft(), port, *udp, named=named, card=card)
             detail, optional = f"{seen.name} lets the swarm pass" if seen.name else detail, True
             if (legacy := _legacy_listings()) is None:
@@ -80,7 +80,7 @@ def firewall(
     return feature(group, "firewall", error, why=WHY, fix=fix, optional=optional, detail=detail)
 
 
-def card_of(address: str) -> str:
+def split_parent(address: str) -> str:
     """The interface that has *address*, else that of the way out, else the first; or ""."""
     with suppress(OSError), NetlinkSocket() as sock:
         cards = {

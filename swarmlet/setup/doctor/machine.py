@@ -22,7 +22,7 @@ from swarmlet.client.sync import Client, ClientError
 from swarmlet.runtime.mounttable import file_system_of, read_mountinfo
 from swarmlet.setup.doctor import traffic
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature
-from swarmlet.setup.doctor.firewalls import card_of, firewall, tunnel_ports
+from swarmlet.setup.doctor.firewalls import firewall, split_parent, tunnel_ports
 from swarmlet.util.records import dataclass
 
 # What is known of the daemon that runs here, and of the networks that it has made.
@@ -426,7 +426,7 @@ def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> l
         *encryption(port, daemon),
         *traffic.settings(NETWORK),
         *traffic.routing(NETWORK),
-        *traffic.forwarding(NETWORK, card_of(daemon.address)),
+        *traffic.forwarding(NETWORK, split_parent(daemon.address)),
         traffic.name_servers(NETWORK),
         *traffic.examine(NETWORK),
         clock(time.time(), is_synchronised()),
