@@ -11,7 +11,7 @@ import pytest
 from swarmlet.build.buildkit.protocol import control
 from swarmlet.build.buildkit.status import CLIPPED, WAITING_BYTES_MAX, Backlog, Status
 from swarmlet.build.errors import DockerfileError
-from swarmlet.build.progress import Began, Ended, Planned, Said, Vertex
+from swarmlet.build.progress import Began, Ended, Event, Planned, Said, Vertex
 from tests.build.test_buildkit import PLUGINS, needs_buildx
 from tests.build.yard import Yard
 from tests.engine.box import box
@@ -74,8 +74,9 @@ async def test_directories_that_are_too_deep_fail_their_step(yard: Yard, line: s
 @pytest.mark.parametrize(("size", "count"), [(65536, 300), (2, 30_000)])
 def test_a_slow_client_gets_all_steps_and_the_end_of_their_output(size: int, count: int) -> None:
     status, backlog = Status("ref"), Backlog()
-    output = (*[Said(1, b"y" * size)] * count, Said(1, b"the reason"))
-    for event in (Planned((Vertex(1, "a", "RUN yes", True),)), Began(1), *output, Ended(1)):
+    events: list[Event] = [Planned((Vertex(1, "a", "RUN yes", True),)), Began(1)]
+    events += [Said(1, b"y" * size)] * count + [Said(1, b"the reason"), Ended(1)]
+    for event in events:
         backlog.add(status.take(event))
     waiting = []
     while backlog:
