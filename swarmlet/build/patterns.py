@@ -55,11 +55,10 @@ class Pattern:
         self._sets = [(re.compile(token), mask) for token, mask in bits.items() if len(token) > 1]
         self._takes: dict[str, int] = {}  # the tokens that match a character, once it was seen
         # Most paths are ruled out at once, because they lack the pattern's longest plain text.
-        plain = "".join(token if len(token) == 1 else "/" for token in tokens)
-        self._literal = max(plain.split("/"), key=len)
+        self._literal = _longest_text(tokens)
 
     def matches(self, path: str) -> bool:
-        if self._literal not in path:
+        if self._literal not in f"/{path}/":
             return False
         stars, forks, takes = self._stars, self._forks, self._takes
         states = 1
@@ -76,6 +75,19 @@ class Pattern:
             if not states:
                 break
         return False
+
+
+def _longest_text(tokens: list[str]) -> str:
+    """Return a text that each matching path contains, with a slash added at both of its ends."""
+    padded, texts = ["/", *tokens, "/"], [""]
+    for at, token in enumerate(padded):
+        # `a**/b` matches `ab`, so the slash of `**/` is certain only if another one precedes it.
+        is_optional = padded[max(at - 2, 0) : at + 1] == _DIRECTORIES and padded[at - 3] != "/"
+        if len(token) > 1 or is_optional:
+            texts.append("")
+        else:
+            texts[-1] += token
+    return max(texts, key=len)
 
 
 def _read_tokens(pattern: str) -> list[str]:
