@@ -18,6 +18,7 @@ lazy from swarmlet.addons.scan.ecosystems import ecosystem_of
 lazy from swarmlet.addons.scan.filesystem import read_images
 lazy from swarmlet.addons.scan.packages import read_contents, size_limit
 lazy from swarmlet.addons.scan.sbom import FORMS, Subject
+lazy from swarmlet.files.bounded import read_file
 lazy from swarmlet.files.textfiles import decode
 lazy from swarmlet.images.errors import ImageError
 
@@ -149,8 +150,7 @@ def scan(
     with _explained():
         if ignore_file is not None:
             try:
-                with open(ignore_file, "rb") as file:
-                    ignored = osv.read_ignored(decode(file.read()))
+                ignored = osv.read_ignored(decode(read_file(ignore_file)))
             except OSError as exc:
                 raise Failure(f"--ignore-file {ignore_file}: {exc.strerror}") from None
             except ValueError as exc:

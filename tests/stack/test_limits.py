@@ -114,6 +114,7 @@ def test_a_compose_file_that_expands_too_far_is_refused(case: str, tmp_path: Pat
         "apply -f big": "16 MiB",
         "create --env-file big a": "16 MiB",
         "login -u me --password-stdin localhost:1": "16 MiB",
+        "image scan --db . --ignore-file big a": "16 MiB",
         "function invoke f": "256 MiB",
     }.items(),
 )
