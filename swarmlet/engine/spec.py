@@ -1,6 +1,6 @@
 """Builds the runtime's ContainerSpec from a container's record.
 
-For containers by hand and for tasks (agent/taskconfig.py). Pure. `merge` mixes in what the image
+For standalone containers and for tasks (agent/taskconfig.py). Pure. `merge` mixes in what the image
 says, once, at creation; `build` is done at each start, with what only this host and this moment
 know.
 """

@@ -116,7 +116,7 @@ def operations() -> set[str]:
         takes_time = inspect.iscoroutinefunction(plain) or inspect.isasyncgenfunction(plain)
         if not name.startswith("_") and takes_time:
             hints = [str(p.annotation) for p in inspect.signature(plain).parameters.values()]
-            if "Container" in hints:
+            if {"Container", "AnyContainer"} & set(hints):
                 found.add(name)
     return found
 
