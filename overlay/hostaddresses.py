@@ -86,9 +86,9 @@ def read_links_ipv6(naming: Naming) -> frozenset[HostPrefix]:
 def read_ipv6_beside(address: IPAddress) -> IPAddress | None:
     """Return an address of IPv6 of the interface that has *address*, of IPv4."""
     with NetlinkSocket() as sock:
-        cards = {index for index, _, own, _ in netlink.read_addresses(sock) if own == address}
+        indexes = {index for index, _, own, _ in netlink.read_addresses(sock) if own == address}
         found = netlink.read_addresses(sock, AF_INET6)
-        return next((own for index, _, own, _ in found if index in cards), None)
+        return next((own for index, _, own, _ in found if index in indexes), None)
 
 
 def _links_of_others(sock: NetlinkSocket, naming: Naming) -> dict[int, str]:

@@ -324,8 +324,8 @@ def redirect_rules(redirects: Sequence[Redirect]) -> tuple[tuple[str, ...], tupl
             # A packet that finds the map empty, as a port comes or goes, is sent again.
             rules += [f"{match} redirect to :{port} map {{ {pairs} }}", f"{match} drop"]
         # Not answers: while no daemon runs, the kernel may draw these ports for the host's clients.
-        doors = _set_of(one.to for one in own)
-        guards.append(f"{port} {doors} ct direction original ct status ! dnat drop")
+        proxy_ports = _set_of(one.to for one in own)
+        guards.append(f"{port} {proxy_ports} ct direction original ct status ! dnat drop")
     return tuple(rules), tuple(guards)
 
 

@@ -409,9 +409,9 @@ class Resolver:
                 continue
             with ExitStack() as unserved:
                 unserved.enter_context(connection)
-                with trio.move_on_after(TURN_SECONDS) as patience:
+                with trio.move_on_after(TURN_SECONDS) as time_limit:
                     await served.connections.acquire()
-                if patience.cancelled_caught:
+                if time_limit.cancelled_caught:
                     self._counts["refused"] += 1
                     continue
                 unserved.pop_all()
@@ -517,10 +517,10 @@ class Resolver:
         first = served.asked[key] = _Asked()
         view = self._views.get(served.sandbox)
         try:
-            with trio.move_on_after(TURN_SECONDS) as patience:
+            with trio.move_on_after(TURN_SECONDS) as time_limit:
                 is_modest = len(served.asked) <= ALWAYS_ALLOWED
                 async with served.turns, nullcontext() if is_modest else self._turns:
-                    patience.deadline = math.inf
+                    time_limit.deadline = math.inf
                     first.reply = await self._upstream.ask(
                         query,
                         data,
@@ -528,7 +528,7 @@ class Resolver:
                         servers=view.servers if view else (),
                         namespace=self._directory / served.sandbox,
                     )
-            if patience.cancelled_caught:
+            if time_limit.cancelled_caught:
                 served.warn()
         finally:
             del served.asked[key]

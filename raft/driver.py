@@ -129,7 +129,7 @@ class Driver:
         self._write_offload: Offload = Inline() if setup.disk else Threads(1)
         self._offload: Offload = Inline() if setup.disk else Threads(SENDING_MAX + 4)
         self._proposals = Proposals()
-        self._patience = Deadlines()
+        self._deadlines = Deadlines()
         self._inbox: deque[tuple[ServerId, Message]] = deque()
         self._calls: deque[Callable[[], None]] = deque()
         self._ticked_at = 0.0
@@ -170,7 +170,7 @@ class Driver:
             finally:
                 self._jobs.cancel()
                 self._proposals.give_up("the server stops")
-                self._patience.end()
+                self._deadlines.end()
                 with trio.move_on_after(CLOSE_SECONDS, shield=True):
                     await self._write_offload(self._appender.close)
                 self._applier.snapshots.close()
@@ -289,7 +289,7 @@ class Driver:
         while True:
             with trio.CancelScope(deadline=self._due) as self._sleep:
                 await trio.sleep_forever()
-            self._patience.wake_late(trio.current_time())
+            self._deadlines.wake_late(trio.current_time())
             self._asking.hurry(trio.current_time())
             self._take_turn()
 
@@ -343,7 +343,7 @@ class Driver:
             self._wake = trio.Event()  # what rang it has been taken in
         self._planned = self._ticks_to_act()
         due = self._ticked_at + self._planned * self._config.tick
-        self._due = min(due, self._patience.deadline)
+        self._due = min(due, self._deadlines.deadline)
         if self._asking:
             self._due = min(self._due, self._asking.hurry_at)
         # Later is left alone: to wake once in vain costs less than to set a deadline each time.
@@ -460,8 +460,8 @@ class Driver:
         if busy_since is not None and now - busy_since > DISK_STALL:
             self._hand_over_if_leading(now - busy_since)
         # A read whose question or answer was lost, or that no leader could take.
-        patience = self._config.tick * self._core.election_ticks / 2
-        self._asking.ask_again(asked_before=now - patience)
+        time_limit = self._config.tick * self._core.election_ticks / 2
+        self._asking.ask_again(asked_before=now - time_limit)
 
     def _hand_over_if_leading(self, seconds: float) -> None:
         core = self._core

@@ -130,7 +130,7 @@ class Replica(Driver):
         return await self._outcome_of(waiter, timeout)
 
     async def _outcome_of(self, waiter: Waiter, timeout: float) -> Outcome:
-        await self._patience.wait(waiter.answered, trio.current_time() + timeout)
+        await self._deadlines.wait(waiter.answered, trio.current_time() + timeout)
         if waiter.outcome is not None:
             return waiter.outcome
         if self._proposals.withdraw(waiter):
@@ -162,7 +162,7 @@ class Replica(Driver):
         self._take_up(is_idle=is_idle)
         deadline = trio.current_time() + timeout
         try:
-            await self._patience.wait(confirmed, deadline)
+            await self._deadlines.wait(confirmed, deadline)
         finally:
             read.waiting.remove(confirmed)
         if 0 < read.index <= self._applier.applied and not self._core.diverged:

@@ -35,7 +35,7 @@ STORE = ["busybox", "httpd", "-f", "-p", "80", "-h", "/data"]
 ORDER = "order 1: two coffees"
 ANSWER = re.compile(r"hello (\S+) from (\S+)")
 #: Seconds after which a step that makes no progress has failed.
-PATIENCE = 45.0
+TIMEOUT = 45.0
 
 
 class Failure(Exception):
@@ -88,7 +88,7 @@ class Story:
         await eventually(
             self.states_of_nodes,
             until=lambda states: list(states.values()) == ["ready"] * len(self.lab.hosts),
-            within=PATIENCE,
+            within=TIMEOUT,
         )
         await self.type(self.first, "swarmlet", "node", "ls")
 
@@ -114,7 +114,7 @@ class Story:
         words = ["swarmlet", "service", "create", *options.split()]
         await self.type(self.first, *words, *SERVER)
         await eventually(
-            self.nodes_of_tasks, until=lambda nodes: len(nodes) == REPLICAS, within=PATIENCE
+            self.nodes_of_tasks, until=lambda nodes: len(nodes) == REPLICAS, within=TIMEOUT
         )
         await self.type(self.first, "swarmlet", "service", "ps", "web")
         nodes = set(await self.nodes_of_tasks())
@@ -128,7 +128,7 @@ class Story:
         # A host learns of a task a moment after the leader has.
         for host in self.lab.hosts:
             look = partial(answerers, host)
-            await eventually(look, until=lambda tasks: len(tasks) == REPLICAS, within=PATIENCE)
+            await eventually(look, until=lambda tasks: len(tasks) == REPLICAS, within=TIMEOUT)
 
     async def request(self, host: Host) -> str:
         """Ask a host's published port from the LAN; the name of the task that answered."""
@@ -154,7 +154,7 @@ class Story:
             return {found[2] for found in ANSWER.finditer(said.stdout)}
 
         # One of the three is on the asker's host: two answerers, and one came over the VXLAN.
-        await eventually(answerers, until=lambda names: len(names) >= 2, within=PATIENCE)
+        await eventually(answerers, until=lambda names: len(names) >= 2, within=TIMEOUT)
         await self.type(self.first, *logs)
         await self.type(self.first, "swarmlet", "service", "rm", "ask")
 
@@ -189,7 +189,7 @@ class Story:
         await self.victim.boot()
         await self.victim.start_daemon()
         curl = "curl", "--silent", "--max-time", "2", f"http://{self.first.address}:{PORT + 1}/"
-        await eventually(partial(self.lab.client, *curl), within=PATIENCE)
+        await eventually(partial(self.lab.client, *curl), within=TIMEOUT)
         if ORDER not in (await self.type_outside(*curl)).stdout:
             raise Failure("the service with a volume has lost its data")
 
@@ -201,7 +201,7 @@ class Story:
         await eventually(
             self.states_of_nodes,
             until=lambda states: states[self.victim.name] == "down",
-            within=PATIENCE,
+            within=TIMEOUT,
             every=0.05,
         )
         self.note("power cut until the node is known to be down", began)
@@ -209,14 +209,14 @@ class Story:
         await eventually(
             self.nodes_of_tasks,
             until=lambda nodes: len(nodes) == REPLICAS and set(nodes) <= names,
-            within=PATIENCE,
+            within=TIMEOUT,
             every=0.05,
         )
         self.note(f"power cut until {REPLICAS}/{REPLICAS} on the others", began)
         await self.type(self.first, "swarmlet", "node", "ls")
         await self.type(self.first, "swarmlet", "service", "ps", "web")
         for host in survivors:
-            await eventually(partial(self.request, host), within=PATIENCE)
+            await eventually(partial(self.request, host), within=TIMEOUT)
 
     async def remove(self) -> None:
         """Stop and uninstall on the hosts that still run, and look whether anything is left."""
@@ -246,7 +246,7 @@ class Story:
         pipe = subprocess.PIPE
         process = await host.popen(*argv, stdout=pipe, stderr=subprocess.STDOUT)
         said = b""
-        with trio.move_on_after(PATIENCE) as scope:
+        with trio.move_on_after(TIMEOUT) as scope:
             assert process.outer.stdout is not None
             async with process.outer.stdout as stream:
                 async for chunk in stream:
@@ -256,7 +256,7 @@ class Story:
             await process.wait()
         if scope.cancelled_caught:
             await process.kill()
-            raise Failure(f"{shlex.join(argv)}: no end within {PATIENCE:g} s")
+            raise Failure(f"{shlex.join(argv)}: no end within {TIMEOUT:g} s")
         if process.code:
             raise Failure(f"{shlex.join(argv)}: exit {process.code}")
         return Completed(argv, 0, said.decode(errors="replace"), "")

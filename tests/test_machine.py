@@ -28,7 +28,7 @@ tar = busybox_rootfs(Path("/var/tmp/busybox.tar"))
 subprocess.run(["swarmlet", "image", "import", tar, "busybox"], check=True)
 """
 #: Everything takes twenty times as long in there.
-PATIENCE = 300.0 * SLOWNESS
+TIMEOUT = 300.0 * SLOWNESS
 #: Seconds between two looks: each starts a command there, beside a daemon that starts as well.
 LOOK_EVERY = 5.0 * SLOWNESS
 
@@ -77,7 +77,7 @@ async def test_a_machine_alone_serves_again_after_a_restart_and_a_power_cut() ->
         await machine.run(*words)
         before = await containers(machine)
         assert [limit for _, limit in before.values()] == [str(64 << 20)] * 2
-        assert await eventually(lambda: ask(lab, machine), within=PATIENCE)
+        assert await eventually(lambda: ask(lab, machine), within=TIMEOUT)
 
         await machine.run("systemctl", "daemon-reload")  # systemd looks after the groups' tree
         await machine.run("systemctl", "restart", "swarmlet")
@@ -87,11 +87,11 @@ async def test_a_machine_alone_serves_again_after_a_restart_and_a_power_cut() ->
         again = await eventually(
             lambda: containers(machine),
             until=lambda found: len(found) == 2,
-            within=PATIENCE,
+            within=TIMEOUT,
             every=LOOK_EVERY,
         )
         assert {limit for _, limit in again.values()} == {str(64 << 20)}
-        assert await eventually(lambda: ask(lab, machine), within=PATIENCE)
+        assert await eventually(lambda: ask(lab, machine), within=TIMEOUT)
         print(f"a task ran {await seconds_until_running(machine):.1f} s after the daemon's start")
 
 
@@ -106,7 +106,7 @@ async def test_a_machine_that_is_switched_off_stops_its_containers_first() -> No
         await eventually(
             lambda: machine.run("swarmlet", "logs", "db"),
             until=lambda said: said.stdout.split() == ["open", "closed", "open"],
-            within=PATIENCE,
+            within=TIMEOUT,
             every=LOOK_EVERY,
         )
         deaf = await machine.run("swarmlet", "inspect", "-f", "{{.State.ExitCode}}", "deaf")
@@ -126,14 +126,14 @@ async def test_a_worker_whose_power_was_cut_works_with_no_manager_in_reach() -> 
         place = ("--constraint", f"node.hostname=={machine.name}")
         options = (*place, "--network", "shop", "--publish", "8080:80", "--detach")
         # Refused until h1 has heard of the image.
-        await eventually(lambda: s.create("web", *options), within=PATIENCE)
-        name = await eventually(lambda: ask(s.lab, machine), within=PATIENCE)
-        await s.ask_until(h1, {name}, within=PATIENCE)  # over the VXLAN between the two kernels
+        await eventually(lambda: s.create("web", *options), within=TIMEOUT)
+        name = await eventually(lambda: ask(s.lab, machine), within=TIMEOUT)
+        await s.ask_until(h1, {name}, within=TIMEOUT)  # over the VXLAN between the two kernels
         address = await addresses(s, h1)
 
         await h1.kill()
         await machine.cut_power()
-        assert await eventually(lambda: ask(s.lab, machine), within=PATIENCE) == name
+        assert await eventually(lambda: ask(s.lab, machine), within=TIMEOUT) == name
         [container] = await containers(machine)
         said = await machine.run("swarmlet", "exec", container, "ip", "-4", "address")
         assert address in said.stdout
@@ -144,12 +144,12 @@ async def test_the_daemon_makes_room_for_a_crowd_on_a_small_machine(monkeypatch)
     monkeypatch.setattr("tests.lab.machine.MEMORY_MIB", 1000)
     crowd = "python3", "-m", "tests.overlay.crowd"
     async with Machine(told=tell) as machine:
-        failed = await machine.run(*crowd, within=3 * PATIENCE)
+        failed = await machine.run(*crowd, within=3 * TIMEOUT)
         assert failed.stdout.split() == ["connections", "all_pairs", "watchers"]
         await machine.run("swarmlet", "install")
         await machine.run("python3", "-c", IMPORT)
         await machine.run("swarmlet", "run", "--rm", "busybox", "true")
-        assert (await machine.run(*crowd, within=3 * PATIENCE)).stdout == ""
+        assert (await machine.run(*crowd, within=3 * TIMEOUT)).stdout == ""
 
 
 async def addresses(s: Swarm, host: Host) -> str:

@@ -19,7 +19,7 @@ from swarmlet.cli.container_options import REFUSED, REFUSED_SWITCHES
 from swarmlet.cli.daemon import DEFAULTS
 from swarmlet.cluster.state import SCHEMA
 from swarmlet.swim.config import PRESETS, Config
-from swarmlet.swim.settings import BOUNDS, write_knob
+from swarmlet.swim.settings import BOUNDS, write_setting
 from tests.cli import reference
 from tests.pages import DOCS, matches, steps
 from tests.raft.chaos import FAULTS
@@ -147,7 +147,7 @@ def test_the_table_of_gossip_settings() -> None:
     assert len(presets) == len(PRESETS)
     assert {name: row[:-1] for name, row in rows("settings.md", "## Gossip settings").items()} == {
         name: [
-            *(write_knob(name, getattr(one, name)) for one in presets),
+            *(write_setting(name, getattr(one, name)) for one in presets),
             " to ".join(BOUNDS[name]),
         ]
         for name in (field.name for field in dataclasses.fields(Config))

@@ -13,7 +13,7 @@ import pytest
 
 from tests.lab import eventually
 from tests.lab.machine import IMAGES, MACHINE, Machine
-from tests.test_machine import IMPORT, PATIENCE, tell
+from tests.test_machine import IMPORT, TIMEOUT, tell
 
 pytestmark = [
     pytest.mark.level6,
@@ -79,7 +79,7 @@ async def test_a_volume_is_a_folder_of_a_server() -> None:
 
         async def run(*words: str) -> str:
             socket = "DOCKER_HOST=unix:///run/swarmlet/swarmlet.sock"
-            return (await machine.run("env", socket, *words, within=PATIENCE)).stdout
+            return (await machine.run("env", socket, *words, within=TIMEOUT)).stdout
 
         async def refused(*words: str) -> str:
             return await run("sh", "-c", 'if "$@" 2>&1; then exit 9; fi', "sh", *words)
@@ -99,7 +99,7 @@ async def test_a_volume_is_a_folder_of_a_server() -> None:
         web = ("service", "create", "--name=web", "--detach", "--stop-grace-period=1s")
         await run("docker", *web, "--mount", MOUNT, "busybox", "sh", "-c", script)
         logs = ("docker", "service", "logs", "--raw", "web")
-        await eventually(lambda: run(*logs), until=lambda said: "kept" in said, within=PATIENCE)
+        await eventually(lambda: run(*logs), until=lambda said: "kept" in said, within=TIMEOUT)
 
         # A server's folder is filled from the image, copied to and from, saved and restored.
         await run("sh", "-ec", COPIES)
@@ -125,7 +125,7 @@ async def test_a_volume_is_a_folder_of_a_server() -> None:
             bind = "--mount", f"type=bind,source=/mnt/nfs{source},target=/d", "--workdir=/d"
             script = f"touch {name}; stat -c %u {name}; sleep 1000"
             await run("docker", "service", "create", *options, *bind, "busybox", "sh", "-c", script)
-            said = await eventually(partial(run, *logs[:-1], name), within=PATIENCE, until=bool)
+            said = await eventually(partial(run, *logs[:-1], name), within=TIMEOUT, until=bool)
             assert said.split() == ["65534" if name == "root" else user]
             await run("docker", "service", "rm", name)
         await run("umount", "--lazy", "/mnt/nfs")
@@ -135,7 +135,7 @@ async def test_a_volume_is_a_folder_of_a_server() -> None:
         await run(
             "sh", "-c", "docker run --name=waits -v silent:/d busybox true > /tmp/waits 2>&1 &"
         )
-        await eventually(lambda: run("pgrep", "-f", "mounthelper"), within=PATIENCE)
+        await eventually(lambda: run("pgrep", "-f", "mounthelper"), within=TIMEOUT)
         assert await run("docker", *both, "cat /nfs/old") == "kept\n"
         await run("docker", "rm", "-f", "waits")
         await run("docker", "volume", "rm", "silent")
@@ -158,7 +158,7 @@ async def test_a_volume_is_a_folder_of_a_server() -> None:
         said += await eventually(
             lambda: run("docker", "service", "ps", "--no-trunc", "bad"),
             until=lambda said: "(cifs) cannot be mounted: Permission denied" in said,
-            within=PATIENCE,
+            within=TIMEOUT,
         )
 
         # One that goes away takes nobody along, and who used it can be removed.

@@ -26,7 +26,7 @@ COLD, COLD_QUICK = 20, 5
 WARM = 200
 PORT = 8080
 COMMAND = ["httpd", "-f", "-p", str(PORT), "-h", "/www"]
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
 async def measure(report: Report, side: str, *, quick: bool) -> None:
@@ -125,7 +125,7 @@ class Bench:
             password = self._host.outside(self._host.run_dir / "gateway-password").read_bytes()
             login = base64.b64encode(b"admin:" + password.strip()).decode()
             head += f"Authorization: Basic {login}\r\n"
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             try:
                 stream = await self.door.connect("127.0.0.1", PORT)
             except OSError:

@@ -40,7 +40,7 @@ LOSSES = (10, 20)
 SLEEPERS = 8
 #: Seconds that they are stopped at a time, and awake in between.
 SLEEP, WAKE = 8.0, 2.0
-PATIENCE = 120.0
+TIMEOUT = 120.0
 RPC_PORT = 7373
 
 
@@ -131,21 +131,21 @@ class Measuring:
     async def _whole(self, g: Group) -> None:
         await g.start_all(MEMBERS)
         await g.join_all()
-        await g.until(g.all_alive, PATIENCE)
+        await g.until(g.all_alive, TIMEOUT)
         await trio.sleep(3)
 
     async def _joins(self, g: Group) -> None:
         await g.start_all(MEMBERS)
         began = time.monotonic()
         await g.join_all()
-        took = await g.until(g.all_alive, PATIENCE) - began
+        took = await g.until(g.all_alive, TIMEOUT) - began
         self.add(f"{MEMBERS} join one: all see all", "s", took)
         await trio.sleep(1)
         more = await g.start(MEMBERS + 1)
         await more.ready.wait()
         began = time.monotonic()
         await g.program.join(g, more, host_of(2))
-        took = await g.until(g.all_alive, PATIENCE) - began
+        took = await g.until(g.all_alive, TIMEOUT) - began
         self.add("one more joins: all see it, it sees all", "s", took)
 
     async def _rest(self, g: Group) -> None:
@@ -186,21 +186,21 @@ class Measuring:
             found = [agent.when("dead", victim.name, began) for agent in observers]
             return [at - began for at in found if at is not None]
 
-        await g.until(lambda: len(times()) == len(observers), PATIENCE)
+        await g.until(lambda: len(times()) == len(observers), TIMEOUT)
         self.add(f"{row}: first sees it", "s", min(times()))
         self.add(f"{row}: all see it", "s", max(times()))
         self._seen_after[row] += times()
 
     async def _back(self, g: Group, number: int) -> None:
         agent = await g.add(number)
-        await g.until(lambda: g.all_hold("alive", agent.name) and g.all_alive(), PATIENCE)
+        await g.until(lambda: g.all_hold("alive", agent.name) and g.all_alive(), TIMEOUT)
         await trio.sleep(2)
 
     async def _false_alarms(self, g: Group, under: str) -> None:
         began = time.monotonic()
         await trio.sleep(self._watch)
         self.add(f"verdicts on the living in {self._watch:g} s{under}", "", deaths(g, began))
-        await g.until(g.all_alive, PATIENCE)
+        await g.until(g.all_alive, TIMEOUT)
 
     async def _paused(self, g: Group) -> None:
         began = time.monotonic()

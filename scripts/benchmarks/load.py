@@ -32,8 +32,8 @@ RECEIVE_BYTES: Final = 64 << 10
 #: Seconds between two questions of the same client whether a write is accepted, ...
 ASK_EVERY: Final = 0.002
 #: ... until it takes the one that it asked for lost, and until it gives up altogether.
-ASK_PATIENCE: Final = 0.5
-ACCEPT_PATIENCE: Final = 60.0
+ASK_TIMEOUT: Final = 0.5
+ACCEPT_TIMEOUT: Final = 60.0
 
 
 class Connection:
@@ -264,7 +264,7 @@ def put_all(side: str, address: tuple[str, int], keys: Sequence[bytes], value_by
 
 
 def until_accepted(
-    side: str, addresses: Sequence[tuple[str, int]], *, within: float = ACCEPT_PATIENCE
+    side: str, addresses: Sequence[tuple[str, int]], *, within: float = ACCEPT_TIMEOUT
 ) -> None:
     """Return once one of the servers has accepted a write.
 
@@ -294,7 +294,7 @@ def until_accepted(
                 asked.pop(fd)[0].socket.close()
                 time.sleep(ASK_EVERY)
         for fd, (connection, _, since) in list(asked.items()):
-            if now - since > ASK_PATIENCE:
+            if now - since > ASK_TIMEOUT:
                 del asked[fd]
                 connection.socket.close()
     raise AssertionError(f"no server accepted a write within {within:g} s")

@@ -50,7 +50,7 @@ CLIENTS_BUSY = 0.8
 BIG_VALUE_BYTES, BIG_VALUES = 10_000, 5_000
 ATTEMPTS = 3
 #: Seconds after which a restarted cluster counts as failed.
-PATIENCE = 300.0
+TIMEOUT = 300.0
 
 
 async def measure(
@@ -203,7 +203,7 @@ def start(report: Report, servers: Servers, folder: Path, what: str) -> None:
     began = time.monotonic()
     server.start()
     try:
-        until_accepted(servers.kind, [server.address], within=PATIENCE)
+        until_accepted(servers.kind, [server.address], within=TIMEOUT)
         report.add(servers.side, f"{what}: until it writes", "s", time.monotonic() - began)
         report.add(servers.side, f"{what}: memory (RSS)", "MiB", memory_of(server.pid)[0] / MIB)
     finally:

@@ -36,7 +36,7 @@ ETCD_CLIENT_PORT, ETCD_PEER_PORT = 2379, 2380
 #: Entries from one of its snapshots to the next: the default of 3.5.
 ETCD_SNAPSHOT_ENTRIES = 100_000
 LOOK_EVERY = 0.05
-PATIENCE = 60.0
+TIMEOUT = 60.0
 #: Entries of a prepared log that are written at a time.
 WRITE_ENTRIES = 1000
 
@@ -78,14 +78,14 @@ class Servers(ABC):
 
     def wait_whole(self) -> None:
         """Return once all members take part and one leads."""
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while not self.whole():
             assert time.monotonic() < end, f"{self.side}: not all servers came up"
             time.sleep(LOOK_EVERY)
 
     def leader(self) -> Member:
         """Return the leader; wait for one if need be."""
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while True:
             number = self.leader_number()
             if number is not None:
@@ -131,7 +131,7 @@ class OurServers(Servers):
     def snapshot(self) -> None:
         leader = self.leader()
         assert isinstance(leader, nodes.Process)
-        assert leader.ask([kv.SNAPSHOT, b""], within=PATIENCE)[0] == kv.OK
+        assert leader.ask([kv.SNAPSHOT, b""], within=TIMEOUT)[0] == kv.OK
 
 
 @dataclass

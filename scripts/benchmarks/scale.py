@@ -26,7 +26,7 @@ TEXT = "0123456789" * 10
 #: Networks of one host, with a container each.
 BRIDGES = 20
 #: Seconds for a thousand of something on a busy machine.
-PATIENCE = 900.0
+TIMEOUT = 900.0
 #: Requests at once, as from several terminals.
 AT_ONCE = 8
 LOOK_EVERY = 0.25
@@ -55,7 +55,7 @@ async def measure_scale(report: Report, side: str, *, quick: bool) -> None:
         costs = Costs(report)
         for count in (full // share, full // share * FACTOR):
             async with Lab(hosts) as lab:
-                cluster = Side(lab, side, patience=PATIENCE)
+                cluster = Side(lab, side, time_limit=TIMEOUT)
                 await cluster.start(*lab.hosts)
                 for host in lab.hosts:
                     await cluster.load_image(host)
@@ -217,7 +217,7 @@ async def _form(cluster: Side) -> str:
 async def _until_running(cluster: Side, count: int) -> None:
     """Not by the API: it would be asked for a thousand tasks all the time."""
     await eventually(
-        cluster.containers, until=lambda found: found >= count, within=PATIENCE, every=LOOK_EVERY
+        cluster.containers, until=lambda found: found >= count, within=TIMEOUT, every=LOOK_EVERY
     )
 
 

@@ -23,16 +23,16 @@ IMAGE = "busybox"
 #: How often the API is asked while a stopwatch runs.
 LOOK_EVERY = 0.02
 #: Seconds after which a measurement is given up: the peer needed 33 for a start, once.
-PATIENCE = 60.0
+TIMEOUT = 60.0
 DOCKER_PORT = 2377
 
 
 class Side:
     """One cluster on the hosts of a lab; the first host is the manager that is asked."""
 
-    def __init__(self, lab: Lab, side: str, *, patience: float = PATIENCE) -> None:
+    def __init__(self, lab: Lab, side: str, *, time_limit: float = TIMEOUT) -> None:
         self.lab = lab
-        self.patience = patience
+        self.time_limit = time_limit
         self.side = side
         self.first = lab.hosts[0]
 
@@ -48,7 +48,7 @@ class Side:
                 await host.run("mkdir", "-p", str(host.run_dir))
                 await host.start_daemon(command=dockerd(host))
         for host in hosts:
-            await host.wait_ready(within=PATIENCE, every=0.02)
+            await host.wait_ready(within=TIMEOUT, every=0.02)
 
     async def load_image(self, *hosts: Host) -> None:
         """Have the image in each host's own store, as after an earlier use."""
@@ -141,13 +141,13 @@ class Side:
         return list(await self.call(self.first, "GET", f"/tasks?filters={filters}"))
 
     async def until(self, look: Callable[[], Any], is_done: Callable[[Any], bool]) -> None:
-        await eventually(look, until=is_done, within=self.patience, every=LOOK_EVERY)
+        await eventually(look, until=is_done, within=self.time_limit, every=LOOK_EVERY)
 
     async def call(
         self, host: Host, method: str, target: str, body: Any = None, *, raw: bytes = b""
     ) -> Any:
         data = raw or (b"" if body is None else json.dumps(body).encode())
-        answer = await host.api(method, f"/v1.41{target}", data, within=self.patience)
+        answer = await host.api(method, f"/v1.41{target}", data, within=self.time_limit)
         if answer.status >= 400:
             said = answer.body.decode(errors="replace").strip()
             raise LabError(f"{self.side}: {method} {target}: {answer.status} {said}")

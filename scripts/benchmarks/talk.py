@@ -36,7 +36,7 @@ from overlay import netns
 
 PIECE_BYTES = 1 << 20
 REQUEST = b"?" * 64
-PATIENCE = 20.0
+TIMEOUT = 20.0
 RESOLVER = "127.0.0.11", 53
 #: Seconds between two tries for a name that is awaited.
 TRY_EVERY = 0.01
@@ -91,7 +91,7 @@ def _answer(sock: socket.socket) -> bool:
 
 def _take_in(sock: socket.socket) -> None:
     with sock:
-        sock.settimeout(PATIENCE)
+        sock.settimeout(TIMEOUT)
         buffer, count = bytearray(PIECE_BYTES), 0
         while more := sock.recv_into(buffer):
             count += more
@@ -118,7 +118,7 @@ def send(targets: list[Target], seconds: float) -> list[dict[str, float]]:
 def _send_a_turn(target: Target) -> float:
     """Return how many bytes arrived in a second."""
     piece = bytes(PIECE_BYTES)
-    with socket.create_connection((target.addresses[0], target.port + 1), PATIENCE) as sock:
+    with socket.create_connection((target.addresses[0], target.port + 1), TIMEOUT) as sock:
         began = time.monotonic()
         while time.monotonic() - began < SENDING_TURN:
             sock.sendall(piece)
@@ -156,7 +156,7 @@ def _ask_a_turn(target: Target, *, clients: int, kept: bool) -> dict[str, float]
         for _ in range(clients):
             begin()
         while selector.get_map():
-            found = selector.select(PATIENCE)
+            found = selector.select(TIMEOUT)
             if not found:
                 raise TimeoutError(f"{target} does not answer")
             for key, event in found:
@@ -196,7 +196,7 @@ def _look_up_a_turn(name: str) -> dict[str, float]:
     waits: list[float] = []
     question = DNSRecord.question(name).pack()
     with socket.socket(type=socket.SOCK_DGRAM) as sock:
-        sock.settimeout(PATIENCE)
+        sock.settimeout(TIMEOUT)
         ends = time.monotonic() + ASKING_TURN
         while (began := time.monotonic()) < ends:
             sock.sendto(question, RESOLVER)
@@ -213,7 +213,7 @@ def await_name(name: str, port: int) -> dict[str, float]:
     print("trying", file=sys.stderr, flush=True)
     with socket.socket(type=socket.SOCK_DGRAM) as sock:
         sock.settimeout(TRY_EVERY)
-        ends = time.monotonic() + 3 * PATIENCE
+        ends = time.monotonic() + 3 * TIMEOUT
         while time.monotonic() < ends:
             with suppress(OSError):
                 sock.sendto(question, RESOLVER)

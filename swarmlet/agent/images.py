@@ -379,13 +379,13 @@ class Images:
                 )  # put() names what is missing
                 # Under its digest: what the tag means is the swarm's to say.
                 repository = view.name.rpartition(":")[0]
-                await self.store.shelf.put(repository, view.digest, manifest, view.media_type)
+                await self.store.hosted.put(repository, view.digest, manifest, view.media_type)
             else:
                 await self.store.fetch(Digest(view.digest), *sources, reference=view.name)
 
     def has_copy(self, view: ImageView) -> bool:
         if view.is_pushed:
-            entries = self.store.shelf.entries().values()
+            entries = self.store.hosted.entries().values()
             return any(entry.target.digest == view.digest for entry in entries)
         return self.has(view.digest)
 

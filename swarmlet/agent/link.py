@@ -103,11 +103,11 @@ class HeldImages:
             elif store.is_complete(digest):
                 image = HeldImage(digest, record.references, record.tagged_at, record.lacks)
                 rows[digest] = _Row(record, image, image.bytes_max)
-        for key, entry in store.shelf.entries().items():
+        for key, entry in store.hosted.entries().items():
             if (row := known.get(key)) and row.source is entry:
                 rows[key] = row
             elif is_digest(entry.target.digest):  # no tag means a manifest by its SHA-512
-                names = store.shelf.names(*key)
+                names = store.hosted.names(*key)
                 image = HeldImage(entry.target.digest, names, entry.at, is_pushed=True)
                 rows[key] = _Row(entry, image, image.bytes_max)
         return rows
@@ -475,14 +475,14 @@ class Link:
     async def _greet(self, stream: FrameStream, hello: Hello) -> Welcome | Redirect:
         size = await stream.send(hello)
         # The kernel has it now, and may need long to get it across.
-        patience = WELCOME_TIMEOUT + size // SLOW_LINE
+        time_limit = WELCOME_TIMEOUT + size // SLOW_LINE
         stream.idle_timeout = math.inf
-        with trio.move_on_after(patience):
+        with trio.move_on_after(time_limit):
             answer = await stream.receive()
             if isinstance(answer, Welcome | Redirect):
                 return answer
             raise BadMessage(f"a manager answered Hello with {type(answer).__name__}")
-        raise OSError(f"no welcome within {patience:g} s")
+        raise OSError(f"no welcome within {time_limit:g} s")
 
     async def _live(self, stream: FrameStream, welcome: Welcome) -> None:
         stream.idle_timeout = welcome.heartbeat * HEARTBEATS_MISSED_MAX

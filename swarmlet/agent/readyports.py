@@ -46,8 +46,8 @@ class ReadyPorts:
     def are_open(self, listening: Collection[int], seconds: float) -> bool:
         """Whether the task can take connections *seconds* after its start, or never will."""
         if not self.awaited:
-            patience = TIMEOUT_WITH_SOME if listening else TIMEOUT
-            return len(listening) >= self.usual or seconds >= patience
+            time_limit = TIMEOUT_WITH_SOME if listening else TIMEOUT
+            return len(listening) >= self.usual or seconds >= time_limit
         some = self.awaited.intersection(listening)
         if some == self.awaited or (some and not self.published):
             return True

@@ -640,11 +640,11 @@ class Worker:
         self._is_leaving = True  # the leader goes on assigning until it hears of it
         templates = (entry.gone.template for entry in self._entries.values() if entry.gone)
         grace = max((one.stop_grace for one in templates), default=0.0)
-        with trio.move_on_after(grace + HANGS_AFTER) as patience:
+        with trio.move_on_after(grace + HANGS_AFTER) as time_limit:
             while self._entries:
                 await self._cleared.wait()
                 # They take turns: as long as one after the other ends, none hangs.
-                patience.deadline = max(patience.deadline, trio.current_time() + HANGS_AFTER)
+                time_limit.deadline = max(time_limit.deadline, trio.current_time() + HANGS_AFTER)
 
     async def halt(self) -> None:
         """The host shuts down: stop the containers of all tasks, and start none any more."""

@@ -90,9 +90,9 @@ def receive_context(pipe: int, folder: str) -> None:
         os.close(pipe)
 
 
-def receive_sent(door: int, folder: str) -> None:
-    """The same from the pipe that is sent through the socket *door*."""
-    with socket.socket(fileno=os.dup(door)) as connection:
+def receive_sent(channel: int, folder: str) -> None:
+    """The same from the pipe that is sent through the socket *channel*."""
+    with socket.socket(fileno=os.dup(channel)) as connection:
         _, (pipe,), _, _ = socket.recv_fds(connection, 1, 1)
     os.set_inheritable(pipe, False)
     receive_context(pipe, folder)

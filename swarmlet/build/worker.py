@@ -49,10 +49,10 @@ class WorkerLost(Exception):
 
 
 class FileWorker:
-    def __init__(self, process: trio.Process, door: socket.socket, other_side: int) -> None:
-        """Descriptors go through *door*; *other_side* is the process's number of its end."""
+    def __init__(self, process: trio.Process, channel: socket.socket, other_side: int) -> None:
+        """Descriptors go through *channel*; *other_side* is the process's number of its end."""
         self._process = process
-        self._door = door
+        self._channel = channel
         self._other_side = other_side
         self._waiting: dict[int, trio.Event] = {}
         self._answers: dict[int, tuple[Any, Exception | None]] = {}
@@ -86,7 +86,7 @@ class FileWorker:
         reader, writer = open_pipe(PIPE_BYTES)
         async with trio.lowlevel.FdStream(writer) as pipe, trio.open_nursery() as nursery:
             with suppress(OSError):  # the process has ended, which the call says
-                socket.send_fds(self._door, [b"."], [reader])
+                socket.send_fds(self._channel, [b"."], [reader])
             os.close(reader)
 
             async def feed() -> None:
@@ -105,7 +105,7 @@ class FileWorker:
 
     async def end(self) -> None:
         self._process.kill()
-        self._door.close()
+        self._channel.close()
         with trio.CancelScope(shield=True):
             await self._process.wait()
             for stream in (self._process.stdin, self._process.stdout):

@@ -286,7 +286,7 @@ def leave(app: App, force: bool) -> None:
     swarmlet leave
     """
     if force or not _is_manager(app):
-        _tell_patience(app)
+        _tell_grace_periods(app)
     with Meter("Leaving") as meter:
         meter.say("telling the managers, and stopping what runs for the swarm")
         app.client.post("/swarm/leave", force=force or None)
@@ -298,7 +298,7 @@ def _is_manager(app: App) -> bool:
     return app.client.head("/_ping").get("swarm", "").endswith("/manager")
 
 
-def _tell_patience(app: App) -> None:
+def _tell_grace_periods(app: App) -> None:
     """Say how long the containers of tasks may take to end."""
     graces = []
     for row in app.client.get("/containers/json", filters=json.dumps({"label": [TASK_ID]})):

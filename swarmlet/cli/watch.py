@@ -44,7 +44,7 @@ POLL_SECONDS_MAX = 2.0
 IDLE_SECONDS = 1.0
 WATCHED_KINDS = "cluster", "node", "service", "task"
 #: A leader may fall in the middle of it; the next one is there long before this.
-PATIENCE_SECONDS = 30.0
+TIMEOUT_SECONDS = 30.0
 #: For the tasks of a removed service to stop: their grace, and the rest.
 REMOVAL_SECONDS = 120.0
 
@@ -110,7 +110,7 @@ class Watcher:
         self._wants_all = wants_all
         self._unchanged: set[str] = set()
         self._quiet = quiet
-        self._patience = _Patience(client)
+        self._retries = _Retries(client)
         self._ids: dict[str, str] = {}  # this and the next two by the names of the services
         self._convergences: dict[str, Convergence] = {}
         self._looks: dict[str, Look] = {}
@@ -162,7 +162,7 @@ class Watcher:
                         raise Failure(look.error)
                     if look.done:
                         return
-                    self._patience.pause(min(IDLE_SECONDS, look.due_in))
+                    self._retries.pause(min(IDLE_SECONDS, look.due_in))
                     look = self._look(name)
         finally:
             del self._ids[name]
@@ -172,7 +172,7 @@ class Watcher:
         """Look at the service *first*, and at as many others as one question takes."""
         ids = dict(islice(({first: self._ids[first]} | self._ids).items(), FILTER_IDS_MAX))
         self._looks = {}
-        answer = self._patience.ask(lambda: _ask_about(self._client, list(ids.values())))
+        answer = self._retries.ask(lambda: _ask_about(self._client, list(ids.values())))
         if answer is None:
             return Look((Line("overall progress", "waiting for the leader to answer"),))
         found, nodes = answer
@@ -254,11 +254,11 @@ def watch_drain(client: Client, node: str, name: str, *, quiet: bool) -> None:
 def _watch_tasks(
     client: Client, filters: Any, line: Callable[[int], Line], *, quiet: bool, advice: str
 ) -> None:
-    patience = _Patience(client)
+    time_limit = _Retries(client)
     deadline = time.monotonic() + REMOVAL_SECONDS
     with Screen(quiet=quiet) as screen:
         while True:
-            tasks = patience.ask(lambda: client.get("/tasks", brief=True, filters=filters))
+            tasks = time_limit.ask(lambda: client.get("/tasks", brief=True, filters=filters))
             if tasks is not None:
                 left = sum(_is_alive(task) for task in tasks)
                 if not left:
@@ -266,21 +266,21 @@ def _watch_tasks(
                 screen.show([line(left)])
             if time.monotonic() > deadline:
                 raise Failure(f"tasks still run after {REMOVAL_SECONDS:g} s; {advice}")
-            patience.pause()
+            time_limit.pause()
 
 
 def watch_rotation(client: Client, *, quiet: bool) -> None:
     """Wait until every connected node has moved to the cluster's new root certificate."""
-    patience = _Patience(client)
+    time_limit = _Retries(client)
     advice = "Use `swarmlet ca` to check progress."
     with suppress(KeyboardInterrupt), Screen(quiet=quiet, advice=advice) as screen:
         while True:
-            looked = patience.ask(lambda: (client.get("/swarm"), client.get("/nodes")))
+            looked = time_limit.ask(lambda: (client.get("/swarm"), client.get("/nodes")))
             if looked is not None:
                 screen.show(rotation_lines(*looked))
                 if not looked[0]["RootRotationInProgress"]:
                     return
-            patience.pause()
+            time_limit.pause()
 
 
 def _is_alive(task: Any) -> bool:
@@ -288,7 +288,7 @@ def _is_alive(task: Any) -> bool:
     return bool(task.get("NodeID")) and task["Status"]["State"] not in ended
 
 
-class _Patience:
+class _Retries:
     """Bears with a cluster that has no leader for a moment, and leaves a busy one its time."""
 
     def __init__(self, client: Client) -> None:
@@ -325,7 +325,7 @@ class _Patience:
             )
             now = time.monotonic()
             self._since = self._since if self._since is not None else now
-            if not passing or now - self._since > PATIENCE_SECONDS:
+            if not passing or now - self._since > TIMEOUT_SECONDS:
                 raise
             return None
         self._since = None

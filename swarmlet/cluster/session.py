@@ -395,7 +395,7 @@ class BlobAnswer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Twin:
+class CloneNotice:
     life: int  # random, for each start
     epoch: int
     age: float  # seconds since that start
@@ -405,7 +405,7 @@ class Twin:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TwinVerdict:
+class CloneVerdict:
     you_stay: bool
 
 

@@ -141,7 +141,7 @@ class Store:
         self,
         change: Change,
         *,
-        patience: float = PROPOSE_TIMEOUT,
+        time_limit: float = PROPOSE_TIMEOUT,
         bytes_max: int = STEP_BYTES_MAX,
     ) -> int:
         """Commit *change* and return the index it has; its effect is in the state by then.
@@ -163,19 +163,19 @@ class Store:
             # Both may take the same name, address or slot, which no guard notices. The log keeps
             # its order: after an empty change the state has the earlier one, or never will.
             await self._commit(
-                COMMAND_FORMAT + pack(Change(term=change.term)), change.term, patience
+                COMMAND_FORMAT + pack(Change(term=change.term)), change.term, time_limit
             )
             self._unsettled = None
             raise ChangeConflict("an earlier change may have come late")
         try:
-            return await self._commit(command, change.term, patience)
+            return await self._commit(command, change.term, time_limit)
         except OutcomeUnknown, trio.Cancelled:
             self._unsettled = change.term
             raise
 
-    async def _commit(self, command: bytes, term: int, patience: float) -> int:
+    async def _commit(self, command: bytes, term: int, time_limit: float) -> int:
         assert self._log is not None, "no log is attached"
-        outcome = await self._log.propose(command, timeout=patience)
+        outcome = await self._log.propose(command, timeout=time_limit)
         match outcome:
             case Committed(result=Applied(index)):
                 return index

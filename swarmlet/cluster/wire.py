@@ -164,8 +164,8 @@ _TYPES: dict[int, type[Any]] = {
     74: session.Farewell,
     75: session.BlobRequest,
     76: session.BlobAnswer,
-    77: session.Twin,
-    78: session.TwinVerdict,
+    77: session.CloneNotice,
+    78: session.CloneVerdict,
     # the certificate authority
     96: identity.TrustRequest,
     97: identity.TrustAnswer,

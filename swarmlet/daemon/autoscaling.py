@@ -68,10 +68,10 @@ class Meter:
 
     async def _rows_of(self, node: NodeId) -> list[dict[str, Any]]:
         reason: object = "no answer"
-        with trio.CancelScope() as patience:
+        with trio.CancelScope() as time_limit:
             try:
                 stream = await self._dial(node)  # which has its own, by the length of the line
-                patience.deadline = trio.current_time() + NODE_SECONDS
+                time_limit.deadline = trio.current_time() + NODE_SECONDS
                 status, said = await fetch(stream, "/swarmlet/stats", bytes_max=ANSWER_BYTES_MAX)
                 if status == 200:
                     return list(said)

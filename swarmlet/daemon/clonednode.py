@@ -4,8 +4,8 @@ Both would be the same node: they would run each of its tasks, and take its sess
 Raft from each other. Gossip notices that, and a host that has lost its address asks who has it now.
 Nothing is decided on such a hint, only when the two have proved their identity to each other:
 
-    both              Twin
-    the lower life    TwinVerdict
+    both              CloneNotice
+    the lower life    CloneVerdict
 
 One side decides for both, and only once. Two meetings at a time could else send both away.
 """
@@ -21,7 +21,7 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.cluster.session import Twin, TwinVerdict
+from swarmlet.cluster.session import CloneNotice, CloneVerdict
 from swarmlet.daemon.config import COPY_NOTE
 from swarmlet.engine.host import BOOT_SECONDS
 from swarmlet.files.durable import write_atomically
@@ -40,7 +40,7 @@ PAUSE_AT_FIRST, PAUSE_LATER = 2.0, 30.0
 MEETING_SECONDS = 20.0
 
 
-def stays(own: Twin, other: Twin) -> bool:
+def stays(own: CloneNotice, other: CloneNotice) -> bool:
     """Whether *own* goes on as the node.
 
     The one that has run longer has the newer data. Of two that were switched on together, the one
@@ -124,7 +124,7 @@ class CloneDetector:
             places.add(self._former)
         return places if places and self._epoch() else set()
 
-    async def serve(self, stream: FrameStream, other: Twin) -> None:
+    async def serve(self, stream: FrameStream, other: CloneNotice) -> None:
         if stream.peer.node != self._node:
             raise BadMessage("only a copy of this node may claim to be one")
         with trio.move_on_after(MEETING_SECONDS), suppress(EndOfStream):
@@ -138,10 +138,10 @@ class CloneDetector:
         except (OSError, EndOfStream, BadMessage) as exc:  # nobody, another, or an older release
             logger.debug("no copy of this node met address=%s reason=%s", place[0], exc)
 
-    async def _meet(self, stream: FrameStream, other: Twin | None) -> None:
+    async def _meet(self, stream: FrameStream, other: CloneNotice | None) -> None:
         if self.has_lost:
             return
-        own = Twin(
+        own = CloneNotice(
             life=self._life,
             epoch=self._epoch(),
             age=self._age,
@@ -151,14 +151,14 @@ class CloneDetector:
         )
         await stream.send(own)
         said = other or await stream.receive()
-        if not isinstance(said, Twin):
-            raise BadMessage(f"{type(said).__name__} in place of a Twin")
+        if not isinstance(said, CloneNotice):
+            raise BadMessage(f"{type(said).__name__} in place of a CloneNotice")
         if said.life == own.life or not own.epoch or not said.epoch:
             return
         if own.life < said.life:
             goes_on = self._verdicts.setdefault(said.life, stays(own, said))
-            await stream.send(TwinVerdict(you_stay=not goes_on))
-        elif isinstance(verdict := await stream.receive(), TwinVerdict):
+            await stream.send(CloneVerdict(you_stay=not goes_on))
+        elif isinstance(verdict := await stream.receive(), CloneVerdict):
             goes_on = verdict.you_stay
         else:
             raise BadMessage(f"{type(verdict).__name__} in place of a verdict")

@@ -17,7 +17,7 @@ from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
 from swarmlet.swim.events import Conflict
 from swarmlet.swim.messages import MemberId, ShortId, State, UserEvent, short_id
-from swarmlet.swim.settings import BOUNDS, write_knob
+from swarmlet.swim.settings import BOUNDS, write_setting
 from swarmlet.swim.views import MemberView
 
 
@@ -68,7 +68,9 @@ class NodeGossipState:
             return ()
         settings = self._node.gossip.settings
         return [
-            Setting(knob, write_knob(knob, getattr(settings.config, knob)), settings.origin(knob))
+            Setting(
+                knob, write_setting(knob, getattr(settings.config, knob)), settings.origin(knob)
+            )
             for knob in BOUNDS
         ]
 

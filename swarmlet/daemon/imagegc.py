@@ -76,10 +76,10 @@ async def _collect(
         # Its images have lost their names, and may be the only copies.
         logger.warning("images not collected while there is file=%s", damaged[0])
     elif pins is None:
-        await store.shelf.collect(store.in_use())
+        await store.hosted.collect(store.in_use())
         await store.sweep()
     else:
-        await store.shelf.collect(pins, registry.swarm, await registry.current())
+        await store.hosted.collect(pins, registry.swarm, await registry.current())
         await store.collect(pins, by_hand=False)
 
 

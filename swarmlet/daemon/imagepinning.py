@@ -44,7 +44,7 @@ NO_IMAGE = "scratch:latest"
 #: Characters of a digest that are shown: `sha256:` and twelve digits.
 SHORT_DIGEST = 19
 #: Seconds for the only node with an image to open its next session, on a long line, too.
-RETURN_PATIENCE = 15.0
+RETURN_TIMEOUT = 15.0
 
 #: By an image's name, and whether of previous versions: when a service last chose each digest.
 _Used: TypeAlias = dict[tuple[str, bool], dict[str, float]]
@@ -142,7 +142,7 @@ class ImagePinner:
         """What the swarm has of *name*. A new leader has yet to hear from the nodes."""
         if (leadership := self._leadership()) is not None:
             await leadership.hear_nodes(until=lambda: self._pushed(name))
-            with trio.move_on_after(RETURN_PATIENCE):
+            with trio.move_on_after(RETURN_TIMEOUT):
                 while not self._newest_here(self._own(image), name) and _returns(leadership, name):
                     await leadership.observations.wait_beyond(leadership.observations.changes)
         return self._newest_here(self._own(image), name)
@@ -187,7 +187,7 @@ class ImagePinner:
 
     def _pushed(self, name: str) -> ImageTag | None:
         """What the swarm's own registry says that *name* is; None if it does not say that."""
-        leadership, tag = self._leadership(), self._store.shelf.tag_in(parse_reference(name))
+        leadership, tag = self._leadership(), self._store.hosted.tag_in(parse_reference(name))
         return leadership.store.state.find(Table.IMAGE_TAG, tag) if leadership and tag else None
 
     def _own(self, image: str) -> ImageRecord | None:

@@ -38,8 +38,8 @@ from swarmlet.daemon.raftlog import cluster_bytes
 from swarmlet.daemon.rafttransport import RaftLink
 from swarmlet.daemon.splitbrain import (
     FIRST_TIMEOUT,
-    PATIENCE,
     PERIOD,
+    TIMEOUT,
     SplitBrainDetector,
     find_successor,
 )
@@ -346,7 +346,7 @@ class Manager:
         while True:
             await trio.sleep(PERIOD)
             if silent := {one.server for one in self.replica.status.progress if one.silent}:
-                await self._look_for_successor(silent, PATIENCE)
+                await self._look_for_successor(silent, TIMEOUT)
 
     async def _look_for_successor(self, servers: Collection[int], within: float) -> None:
         """Raise ManagerFault if a manager with one of these *servers* is in a later epoch."""
@@ -387,11 +387,11 @@ class Manager:
 
     async def has_leader(self) -> bool:
         """Whether one leads; in doubt, yes. The status misses a majority that was lost just now."""
-        patience = CONFIRM_SECONDS + 2 * max(self._round_trips(), default=0.0)
+        time_limit = CONFIRM_SECONDS + 2 * max(self._round_trips(), default=0.0)
         with trio.move_on_after(CATCH_UP_TIMEOUT):
             while (status := self.status) is not None and status.leader is not None:
                 with suppress(ReadTimedOut):
-                    await self.replica.read_index(timeout=patience)
+                    await self.replica.read_index(timeout=time_limit)
                     return True
             return False
         return True

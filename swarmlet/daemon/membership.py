@@ -389,9 +389,9 @@ class MembershipController:
             self._refuse_second(what)
             try:
                 node = await self._begin(*await prepare())
-                with trio.move_on_after(FOUND_TIMEOUT) as patience:
+                with trio.move_on_after(FOUND_TIMEOUT) as time_limit:
                     await node.agent.link.wait_connected()
-                if patience.cancelled_caught:
+                if time_limit.cancelled_caught:
                     raise Unavailable(
                         f"the cluster did not come up within {FOUND_TIMEOUT:g} s: look at the "
                         "log of the daemon"

@@ -22,7 +22,7 @@ from swarmlet import VERSION
 from swarmlet.agent.agent import Agent
 from swarmlet.agent.images import serve_blobs
 from swarmlet.cluster.assignment import Assignment
-from swarmlet.cluster.session import BlobRequest, ManagerView, Twin, Welcome
+from swarmlet.cluster.session import BlobRequest, CloneNotice, ManagerView, Welcome
 from swarmlet.cluster.state import SCHEMA, ClusterState
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever, who_may
 from swarmlet.daemon.clonednode import CloneDetector
@@ -221,7 +221,7 @@ class Node:
             rng=rng,
             boundary=boundary,
         )
-        self.twins = CloneDetector(
+        self.clones = CloneDetector(
             self.id,
             (membership.advertise, self.port),
             self.agent.assignment.index,
@@ -320,7 +320,7 @@ class Node:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self.calls.run)
-            nursery.start_soon(self._boundary.keep_up, self.twins.run)
+            nursery.start_soon(self._boundary.keep_up, self.clones.run)
             if must_listen:
                 node_port = await open_node_port(*self._listen, ipv6=":" in self.address)
                 await nursery.start(self._serve, node_port)
@@ -396,7 +396,7 @@ class Node:
         self._membership = dataclasses.replace(self._membership, advertise=address)
         self._tell_address()
         self.agent.link.moved()
-        self.twins.moved()
+        self.clones.moved()
         await self._store_membership()
 
     def _tell_address(self) -> None:
@@ -430,8 +430,8 @@ class Node:
 
         The tasks have others in their places elsewhere, however long they take to end here.
         """
-        await self.twins.look()
-        if self.twins.has_lost:
+        await self.clones.look()
+        if self.clones.has_lost:
             return  # the others would take its farewell for the original's
         with trio.move_on_after(FAREWELL_WITHIN + FAREWELL_ROUND_TRIPS * round_trip):
             await self.gossip.leave()
@@ -634,7 +634,7 @@ class Node:
                 await serve_blobs(self.agent.images.store, stream, first)
             case Ping() | SyncDigest():
                 await self.gossip.serve_sync(stream, first)
-            case Twin():
-                await self.twins.serve(stream, first)
+            case CloneNotice():
+                await self.clones.serve(stream, first)
             case _:
                 raise BadMessage(f"{type(first).__name__} does not begin a sync stream")

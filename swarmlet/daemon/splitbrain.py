@@ -41,7 +41,7 @@ PERIOD = 2.0
 #: Seconds for which the first leader after a start waits for answers before it takes changes.
 FIRST_TIMEOUT = 2.0
 #: Seconds for one answer.
-PATIENCE = 10.0
+TIMEOUT = 10.0
 ANSWER_BYTES_MAX = 4096
 
 
@@ -114,7 +114,7 @@ async def ask_epoch(node: RunningNode, manager: Node) -> int:
     where = node.calls.where(manager.facts.address, manager.facts.port)
     own, floor = node.credentials, node.clock.floor
     removed = await ask_if_removed(
-        own, where, lambda id_: id_ == manager.id, floor=floor, within=PATIENCE
+        own, where, lambda id_: id_ == manager.id, floor=floor, within=TIMEOUT
     )
     return removed.epoch if removed is not None else 0
 

@@ -29,10 +29,10 @@ from swarmlet.identity.trust import TrustBundle
 from swarmlet.util.records import dataclass
 
 #: Seconds after which a connected node that has not taken the new bundle is not waited for.
-PATIENCE = 600.0
+TIMEOUT = 600.0
 #: But not before a leader has led for so many: without one no node can do its part, and a node's
 #: next try at a renewal may be a minute and a half away.
-PATIENCE_OF_NEW_LEADER = 180.0
+TIMEOUT_OF_NEW_LEADER = 180.0
 #: Seconds for which the old root still vouches fully for nodes that are away: a certificate's life.
 GRACE = 90 * 86400.0
 #: Renewals that a leader takes in a second beside its work: a handshake and a signature each.
@@ -110,7 +110,7 @@ def advance(
     known = list(nodes)
     connected = [node for node in known if node.connected]
     waited = now - rotation.since
-    is_late = waited >= PATIENCE and led_for >= PATIENCE_OF_NEW_LEADER
+    is_late = waited >= TIMEOUT and led_for >= TIMEOUT_OF_NEW_LEADER
     match rotation.phase:
         case Phase.DISTRIBUTE:
             have = all(node.bundle_version >= rotation.bundle.version for node in connected)

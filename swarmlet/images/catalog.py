@@ -394,11 +394,11 @@ class Catalog:
         """
         if not image.has_id(text) or image.names_meant(text):
             return [image]
-        twins = self._having(image.id)
-        untagged = [] if force else [one for one in twins if not one.references]
-        return untagged[:1] or twins or [image]
+        duplicates = self._having(image.id)
+        untagged = [] if force else [one for one in duplicates if not one.references]
+        return untagged[:1] or duplicates or [image]
 
-    def has_tagged_twin(self, image: ImageRecord) -> bool:
+    def has_tagged_duplicate(self, image: ImageRecord) -> bool:
         """Whether *image* has no tag, but its id has: `rmi -f` of that would take the tag."""
         return not image.references and any(one.references for one in self._having(image.id))
 

@@ -216,9 +216,9 @@ class Registry:
             left = read_count(length)
             size = None if left is None else start + left
             # _going_on() mends a silent connection. A silent mirror makes way for the next source.
-            patience = STALL if self._is_mirror else math.inf
+            time_limit = STALL if self._is_mirror else math.inf
             async with aclosing(self._going_on(response, path, start, size)) as chunks:
-                yield BlobStream(size, start, chunks, response.pour, patience)
+                yield BlobStream(size, start, chunks, response.pour, time_limit)
 
     def _elsewhere(self, url: str) -> str:
         """Return *url*, which an image names for a layer of its own."""

@@ -107,7 +107,7 @@ class ImageStore:
         self._incoming = partial(incoming, self._blobs, self._discard)
         self._outlet = Exporter(self._blobs, self.workers)
         #: What this node's registry was given.
-        self.shelf = HostedManifests(root, self._blobs, self.workers, self.changed)
+        self.hosted = HostedManifests(root, self._blobs, self.workers, self.changed)
         self.uploads = Uploads(self._blobs, self.workers)
         self._unpacking = Unpacker(self._blobs, self._layers, self.workers, self._fetcher)
         #: Has other nodes give an image by its name; False if none does. The daemon sets it.
@@ -139,7 +139,7 @@ class ImageStore:
         self._layers.recover()
         self._ledger.load(self.platform)
         self.builds.load()
-        self.shelf.load()
+        self.hosted.load()
         logger.info("image store opened images=%d", len(self.catalog.images))
 
     # Asking.
@@ -526,7 +526,7 @@ class ImageStore:
         """Return what collect() would free with *tagged_too*, without what broke off."""
         idle = self.catalog.unwanted(pins, tagged_too=True)
         left = Catalog({key: one for key, one in self.catalog.images.items() if key not in idle})
-        blobs = self.catalog.blobs() - left.blobs() - self.builds.blobs() - self.shelf.blobs()
+        blobs = self.catalog.blobs() - left.blobs() - self.builds.blobs() - self.hosted.blobs()
         chains = self.catalog.chains() - left.chains() - self.builds.chains()
         return self._sizes.total(blobs, chains)
 
@@ -540,7 +540,7 @@ class ImageStore:
         return self.catalog.chains() | self.builds.chains() | self._unpacking.held_chains
 
     def _needed(self) -> set[Digest]:
-        return self.catalog.blobs() | self.builds.blobs() | self.shelf.blobs()
+        return self.catalog.blobs() | self.builds.blobs() | self.hosted.blobs()
 
     # Builds.
     @property

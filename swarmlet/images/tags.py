@@ -62,11 +62,13 @@ class Tags:
                 if silence.has_mirror and (found := await registry.resolve_by_mirrors(sources)):
                     return found
                 raise RegistryUnavailable(silence.why)
-            patience = REGISTRY_TIMEOUT + registry.MIRROR_TIMEOUT * (len(sources) - 1)
+            time_limit = REGISTRY_TIMEOUT + registry.MIRROR_TIMEOUT * (len(sources) - 1)
             try:
-                with trio.move_on_after(patience):
+                with trio.move_on_after(time_limit):
                     return await registry.resolve_by_first(sources)
-                raise RegistryUnavailable(f"{reference.registry} did not answer in {patience:g} s")
+                raise RegistryUnavailable(
+                    f"{reference.registry} did not answer in {time_limit:g} s"
+                )
             except RegistryUnavailable as exc:
                 now = trio.current_time()
                 if now - began > LONG:

@@ -87,14 +87,14 @@ class BlobStream:
 
     They come as *chunks*, or if there is a *pour* from that: called in a worker thread, it gives
     them to a function, in a buffer that is used again. If it returns early, the chunks go on there.
-    The source is given up when no chunk comes for *patience* seconds.
+    The source is given up when no chunk comes for *time_limit* seconds.
     """
 
     size: int | None
     offset: int
     chunks: AsyncIterator[bytes]
     pour: Callable[[Take], None] | None = None
-    patience: float = STALL
+    time_limit: float = STALL
 
 
 def wait_for_file(file: int, event: int) -> None:
@@ -373,7 +373,7 @@ class Fetcher:
         if stream.pour is not None and self._workers.can_pour:
             await self._workers.pour(partial(self._take_in, writer, digest, stream.pour))
         if writer.offset < size:
-            async with aclosing(in_blocks(stream.chunks, stream.patience)) as blocks:
+            async with aclosing(in_blocks(stream.chunks, stream.time_limit)) as blocks:
                 await self._write_down(writer, digest, blocks)
 
     async def _write_down(self, writer: Sink, digest: Digest, blocks: AsyncIterator[bytes]) -> None:
@@ -456,7 +456,9 @@ class Fetcher:
         raise BlobNotFound(f"{digest} could not be had: {why}") from last
 
 
-async def in_blocks(chunks: AsyncIterator[bytes], patience: float = STALL) -> AsyncGenerator[bytes]:
+async def in_blocks(
+    chunks: AsyncIterator[bytes], time_limit: float = STALL
+) -> AsyncGenerator[bytes]:
     """Join chunks to blocks that are worth a thread; give up on a stream that stalls.
 
     What came before a failure comes out before the failure does.
@@ -465,7 +467,7 @@ async def in_blocks(chunks: AsyncIterator[bytes], patience: float = STALL) -> As
     failure = None
     while True:
         try:
-            with trio.fail_after(patience):
+            with trio.fail_after(time_limit):
                 chunk = await anext(chunks, None)
         except Exception as error:
             failure = error

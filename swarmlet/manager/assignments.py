@@ -56,8 +56,8 @@ from swarmlet.manager.imagecopies import (
     Pushed,
     Readers,
     cluster_items,
-    find_keepers,
-    find_tag_keepers,
+    find_holders,
+    find_tag_holders,
     has_part,
     images_of,
     kind_of,
@@ -304,10 +304,10 @@ class Assignments:
         for network in networks.difference(parts):
             self._part(network, partial(self._of_network, network))
         shared.update(zip(networks, map(parts.__getitem__, networks), strict=True))
-        if copies := self._keepers.get(node):
+        if copies := self._image_holders.get(node):
             name = f"copies of {node}"
             shared[name] = self._part(name, partial(self._copy_items, copies, node))
-        if tags := self._tag_keepers.get(node):
+        if tags := self._tag_holders.get(node):
             name = f"tags of {node}"
             shared[name] = self._part(name, partial(self._tag_items, tags))
         return Plan(shared, own)
@@ -329,25 +329,25 @@ class Assignments:
         return self._made.find("images", source, lambda: (images_of(state, unended), True))
 
     @cached_property
-    def _keepers(self) -> Mapping[NodeId, list[str]]:
+    def _image_holders(self) -> Mapping[NodeId, list[str]]:
         """The images that nodes shall have for others."""
         tables = map(self._state.tables.get, (Table.CLUSTER, Table.NODE))
         source = self._holders, self._lacks, self._images, *tables
         return self._made.find(
             "keepers",
             source,
-            lambda: (find_keepers(self._state, self._images, self._holders, self._lacks), True),
+            lambda: (find_holders(self._state, self._images, self._holders, self._lacks), True),
         )
 
     @cached_property
-    def _tag_keepers(self) -> Mapping[NodeId, list[ImageView]]:
+    def _tag_holders(self) -> Mapping[NodeId, list[ImageView]]:
         """The tags of the swarm's registry that nodes shall have for others."""
         state, holders = self._state, self._holders
         tables = map(state.tables.get, (Table.CLUSTER, Table.NODE, Table.IMAGE_TAG))
         return self._made.find(
             "tag keepers",
             (holders, self._pushed, *tables),
-            lambda: (find_tag_keepers(state, holders, self._pushed), True),
+            lambda: (find_tag_holders(state, holders, self._pushed), True),
         )
 
     def _tag_items(self, views: list[ImageView]) -> Items:

@@ -339,10 +339,10 @@ class Control:
         names = await self._remove(partial(networks.remove_all, ids=ids))
         logger.info("networks removed names=%s", names)
 
-    async def _wait_while(self, holds: Callable[[ClusterState], bool], patience: float) -> None:
-        """Return when what *holds* now does no more, or after *patience* seconds."""
+    async def _wait_while(self, holds: Callable[[ClusterState], bool], time_limit: float) -> None:
+        """Return when what *holds* now does no more, or after *time_limit* seconds."""
         store = self._leadership.store
-        with trio.move_on_after(patience):
+        with trio.move_on_after(time_limit):
             while holds(state := store.state):
                 await store.wait_beyond(state.index)
 

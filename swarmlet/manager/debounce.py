@@ -12,7 +12,7 @@ from collections.abc import Callable
 import trio
 
 #: Seconds without news that are a lull: longer than a busy node pauses between its reports.
-LULL = 0.1
+QUIET_PERIOD = 0.1
 #: Passes that may follow each other without one: enough for a service to start.
 PASSES_FREE = 8
 #: How long a lull is waited for: so many times what a pass takes, and at most so many seconds.
@@ -28,12 +28,12 @@ class Debounce:
 
     async def wait(self, began: float, ended: float) -> None:
         """For a loop that was just woken, and whose last pass *began* and *ended* then."""
-        self._passes = self._passes + 1 if trio.current_time() - ended < LULL else 0
+        self._passes = self._passes + 1 if trio.current_time() - ended < QUIET_PERIOD else 0
         if self._passes < PASSES_FREE:
             return
-        for _ in range(int(min(WAIT_MAX, WAIT_PASSES * (ended - began)) / LULL)):
+        for _ in range(int(min(WAIT_MAX, WAIT_PASSES * (ended - began)) / QUIET_PERIOD)):
             seen = self._news()
-            await trio.sleep(LULL)
+            await trio.sleep(QUIET_PERIOD)
             if self._news() == seen:
                 self._passes = 0
                 return

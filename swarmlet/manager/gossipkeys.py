@@ -29,12 +29,12 @@ KEYS_MAX = 3
 #: Seconds that a step waits for nodes that are READY and have not acknowledged the one before.
 #: swarmkit waits for none. A node that only the managers cannot hear is READY, too, and would lose
 #: its neighbours: nothing presses, so it gets ten minutes.
-PATIENCE = 600.0
+TIMEOUT = 600.0
 #: The same while a removed node knows the keys.
-PATIENCE_REVOKED = 10.0
+TIMEOUT_REVOKED = 10.0
 #: The most seconds a routine rotation waits for a node that is away, if a network is encrypted.
 #: A node of an older release would change its WireGuard keys too, and cut that node off.
-PATIENCE_ENCRYPTED = 7 * 86400.0
+TIMEOUT_ENCRYPTED = 7 * 86400.0
 
 
 def next_step(view: View, new_key: Callable[[], bytes]) -> Step:
@@ -52,7 +52,7 @@ def next_step(view: View, new_key: Callable[[], bytes]) -> Step:
         return Step()
     due = cluster.gossip_keys[-1].made_at + life
     if view.now >= due and _would_cut_off(view):
-        due += min(life, PATIENCE_ENCRYPTED)
+        due += min(life, TIMEOUT_ENCRYPTED)
     if view.now < due:
         return Step(wake_at=due)
     return _step(rotated(cluster, view.now, new_key), "handed out")
@@ -111,7 +111,7 @@ def _retired(cluster: Cluster, now: float) -> Cluster:
 def _when_known(view: View, cluster: Cluster, changed: Cluster, did: str) -> Step:
     """Return the step to *changed* if every node has what the record says now."""
     is_urgent = cluster.gossip_keys[0].epoch < cluster.gossip_revoked
-    until = cluster.gossip_step_at + (PATIENCE_REVOKED if is_urgent else PATIENCE)
+    until = cluster.gossip_step_at + (TIMEOUT_REVOKED if is_urgent else TIMEOUT)
     if view.now < until and not all_know(view, cluster):
         return Step(wake_at=until)
     return _step(dataclasses.replace(changed, updated_at=view.now), did)

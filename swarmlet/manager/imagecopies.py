@@ -49,7 +49,7 @@ def kind_of(state: ClusterState, node: NodeId) -> str:
     return row.facts.architecture if row is not None else ""
 
 
-def find_keepers(
+def find_holders(
     state: ClusterState,
     images: Mapping[str, str],
     holders: Mapping[str, frozenset[NodeId]],
@@ -79,7 +79,7 @@ def find_keepers(
     return found
 
 
-def find_tag_keepers(
+def find_tag_holders(
     state: ClusterState, holders: Mapping[str, frozenset[NodeId]], pushed: Pushed
 ) -> dict[NodeId, list[ImageView]]:
     """Say which tags of the swarm's registry a node shall fetch into its own, and from where.

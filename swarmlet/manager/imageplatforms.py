@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 LookUp: TypeAlias = Callable[[str, str], Awaitable[frozenset[str]]]
 
 #: Seconds for which tasks wait for the answer. Without it they are placed on any node.
-PATIENCE = 5.0
+TIMEOUT = 5.0
 #: Seconds until an image without an answer is looked up again, for the tasks after those.
 AGAIN = 30.0
 AT_ONCE = 8
@@ -83,7 +83,7 @@ class Survey:
 
     async def _answer(self, image: str, login: str) -> None:
         digest, found = digest_in(image), frozenset[str]()
-        with self._boundary.contained(f"image {digest}"), trio.move_on_after(PATIENCE):
+        with self._boundary.contained(f"image {digest}"), trio.move_on_after(TIMEOUT):
             async with self._turns:
                 found = await self._look_up(image, login)
         if not found:

@@ -359,7 +359,7 @@ class Liveness:
         # One that is held is asked again meanwhile: the last answer must not be a minute old.
         may_boot_until = 0 if watch.served else self._boots_until
         is_held = self._now < max(self._hold_until, watch.excused_until, may_boot_until)
-        if has_listened and not is_held and missing_for >= self._patience(watch.found):
+        if has_listened and not is_held and missing_for >= self._time_limit(watch.found):
             return [SetNodeState(node, NodeState.DOWN)]
         if self._now >= watch.next_confirm:
             return self._confirm(watch, node)
@@ -371,7 +371,7 @@ class Liveness:
             return self._config.silent_after
         return min(self._config.silent_after, UNNOTICED_MAX)
 
-    def _patience(self, found: Reach) -> float:
+    def _time_limit(self, found: Reach) -> float:
         """Return for how many ticks a node is missing until it is DOWN."""
         match found:
             case Reach.SILENT:

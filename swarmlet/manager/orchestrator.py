@@ -311,7 +311,7 @@ def _global(
     return decisions
 
 
-def _patience(view: View, service: Service, old: Task) -> float:
+def _time_limit(view: View, service: Service, old: Task) -> float:
     template = view.state.template_of(old) or service.spec.task
     return OLD_TASK_TIMEOUT + template.drain + template.stop_grace
 
@@ -321,7 +321,7 @@ def _recreated_at(view: View, service: Service, tasks: Iterable[Task]) -> float:
     if RECREATE not in service.spec.labels or config_of(service).parallelism:
         return 0.0
     ends = (
-        max(old.updated_at, service.spec_version_at) + _patience(view, service, old)
+        max(old.updated_at, service.spec_version_at) + _time_limit(view, service, old)
         for old in tasks
         if old.outcome is None and old.spec_version != service.spec_version and view.is_up(old.node)
     )
@@ -337,7 +337,7 @@ def _promote(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions
     for old, pause in paced(others):
         yield from pause
         if old.desired > Desired.RUNNING and view.is_up(old.node):
-            until = old.updated_at + _patience(view, service, old)
+            until = old.updated_at + _time_limit(view, service, old)
             awaited[old.place] = max(awaited.get(old.place, view.now), until)
     for task, pause in paced(others):
         yield from pause

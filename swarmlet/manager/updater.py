@@ -466,7 +466,7 @@ def _slots_away(view: View, service: Service, service_tasks: ServiceTasks) -> St
     """The slots that wait for their node. They are updated when it is back (_reopen)."""
     if not _waits_for_nodes(service):
         return set()
-    pinned, bound, patience = is_pinned(service), is_bound(service), service.spec.replace_after
+    pinned, bound, replace_after = is_pinned(service), is_bound(service), service.spec.replace_after
     present = (
         service_tasks.sole_where(version, partial(_takes_tasks, view))
         for version in service_tasks.sole
@@ -483,7 +483,7 @@ def _slots_away(view: View, service: Service, service_tasks: ServiceTasks) -> St
         if last is None or node is None or _takes_tasks(view, node.id):
             continue
         is_old = is_wanted(last) and not is_current(service, last)
-        has_time = not view.is_up(node.id) and view.now < node.state_since + patience
+        has_time = not view.is_up(node.id) and view.now < node.state_since + replace_after
         if (pinned or (is_old and has_time)) and may_keep(service.spec.task, node):
             away.add(slot)
     return away

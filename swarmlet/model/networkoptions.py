@@ -89,6 +89,6 @@ def wire_with(driver: str, mode: str, flag: str) -> str:
 
 def split_parent(parent: str) -> tuple[str, int]:
     """Read eth0.50 as a VLAN of eth0; 0 if *parent* is not called so."""
-    card, _, number = parent.rpartition(".")
-    vlan = int(number) if card and number.isdecimal() and len(number) < 5 else 0
-    return (card, vlan) if 0 < vlan < VLAN_END else (parent, 0)
+    trunk, _, number = parent.rpartition(".")
+    vlan = int(number) if trunk and number.isdecimal() and len(number) < 5 else 0
+    return (trunk, vlan) if 0 < vlan < VLAN_END else (parent, 0)

@@ -94,7 +94,7 @@ CONSTRAINT = re.compile(
 EITHER = "||"
 RUNTIME = re.compile(r"[\w.-]+\Z|/[^\0]+\Z")
 #: A DNS label: it is a part of the names that the container has.
-COMPANION = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\Z")
+SIDECAR_NAME = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\Z")
 DEVICE = re.compile(r"/[^:\0]+:/[^:\0]+:[rwm]{1,3}\Z")
 SIGNAL = re.compile(r"(SIG)?[A-Z][A-Z0-9+\-]{1,9}\Z|[0-9]{1,2}\Z", re.IGNORECASE)
 _FILE_FOLDERS = {"secrets": "/run/secrets", "configs": "/"}
@@ -213,7 +213,7 @@ def _check_sidecars(task: TaskTemplate) -> None:
     taken: set[str] = set()
     for position, sidecar in enumerate(task.sidecars):
         here = f"containers[{position}]"
-        if not COMPANION.match(sidecar.name) or sidecar.name in taken:
+        if not SIDECAR_NAME.match(sidecar.name) or sidecar.name in taken:
             raise SpecError(
                 f"{here}.name",
                 f"{sidecar.name!r}: each container beside the first needs a name of its own of "

@@ -103,8 +103,8 @@ class BackendBatch:
         """Return what is to follow *old*: *new*, or that without backends that can wait."""
         since = now if self._since is None else self._since
         self._since = None
-        patience = min(SECONDS_EACH * len(new.sandboxes), SECONDS_MAX)
-        if old is None or not crowded or now - since >= patience:
+        time_limit = min(SECONDS_EACH * len(new.sandboxes), SECONDS_MAX)
+        if old is None or not crowded or now - since >= time_limit:
             return new
         before = {(vip.network, vip.address): vip for vip in old.virtual_ips}
         vips = tuple(
@@ -542,8 +542,8 @@ class HostNetwork:
             if self._reconciler.behind and not self._failures:
                 continue
             is_undone = self._failures or self._gathering.holds_back
-            patience = LINGER if self._is_idle else RETRY if is_undone else float("inf")
-            with trio.move_on_after(patience) as waiting:
+            time_limit = LINGER if self._is_idle else RETRY if is_undone else float("inf")
+            with trio.move_on_after(time_limit) as waiting:
                 await self._wish.wait_beyond(wish)
             if waiting.cancelled_caught and self._is_idle:
                 return

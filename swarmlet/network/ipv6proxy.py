@@ -313,7 +313,7 @@ _Place: TypeAlias = tuple[str, int, str]
 _Flow: TypeAlias = tuple[Any, bytes, ProxiedPort]
 
 
-def doors(topology: Topology, memo: Memo | None = None) -> list[ProxiedPort]:
+def proxy_ports(topology: Topology, memo: Memo | None = None) -> list[ProxiedPort]:
     """Return what this host answers by IPv6: all ports that are not of an IPv4 address."""
     ranked: list[tuple[int, ProxiedPort]] = []
     memo = memo or Memo()
@@ -393,7 +393,7 @@ class _Open:
     port: int
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     is_served: bool = False
-    doors: Mapping[int, ProxiedPort] = field(default_factory=dict)
+    proxy_ports: Mapping[int, ProxiedPort] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -444,7 +444,7 @@ class Ipv6Proxy:
             one.socket.close()
         self._open_missing(wanted)
         for proxied, one in self._open.items():
-            one.doors = wanted[proxied]
+            one.proxy_ports = wanted[proxied]
         self._bell.ring()
         sockets = {proxied: one.port for proxied, one in self._open.items()}
         make = partial(self._redirects, served, servers or {})
@@ -452,7 +452,7 @@ class Ipv6Proxy:
 
     def _wanted(self, topology: Topology) -> dict[ProxiedPort, dict[int, ProxiedPort]]:
         self._proxied_memo.turn()
-        return _by_sockets(doors(topology, self._proxied_memo))
+        return _by_sockets(proxy_ports(topology, self._proxied_memo))
 
     def _redirects(self, served: Collection[_Place], servers: Servers) -> tuple[Redirect, ...]:
         """A port of the mesh that is not *served* keeps its socket: a task may be draining."""
@@ -462,7 +462,7 @@ class Ipv6Proxy:
             protocol, onward = Protocol(proxied.protocol), _onward(proxied, servers)
             within = None if proxied.address == EVERYWHERE else ip_network(proxied.address)
             to_socket = partial(Redirect, protocol=protocol, to=one.port, within=within)
-            for port, behind in one.doors.items():
+            for port, behind in one.proxy_ports.items():
                 place = proxied.protocol, port, proxied.address
                 is_closed = behind.target in (RELAY, RELAY_OF_ALL) and place not in served
                 make = partial(to_socket, port=port, is_closed=is_closed, onward=onward)
@@ -537,7 +537,7 @@ async def _serve(proxied: ProxiedPort, one: _Open, spare: _Spare, boundary: Boun
                 )
             except OSError:
                 return None
-            return one.doors.get(asked)
+            return one.proxy_ports.get(asked)
 
         # The socket stays open after a fault: the host's rules lead to its port.
         await boundary.keep_up(serve, one.socket, proxied_port_of)

@@ -63,7 +63,7 @@ FIRST_TRIES_MAX = 3
 #: Seconds between two looks at what could not be removed.
 LOOK_AGAIN = 60.0
 #: Seconds that a pause waits for execs that are being made: one that hangs must not keep it out.
-BIRTH_PATIENCE = 5.0
+BIRTH_TIMEOUT = 5.0
 
 
 class Subscription:
@@ -132,7 +132,7 @@ class Record:
 
     async def wait_for_births(self) -> None:
         """Wait for the execs that are being made. With *lock* held no further ones begin."""
-        with trio.move_on_after(BIRTH_PATIENCE):
+        with trio.move_on_after(BIRTH_TIMEOUT):
             for birth in list(self._births):
                 await birth.wait()
 

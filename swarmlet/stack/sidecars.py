@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from swarmlet.model.validation import COMPANION
+from swarmlet.model.validation import SIDECAR_NAME
 from swarmlet.stack.document import CHAIN_MAX, Spot, names_text
 from swarmlet.stack.labels import dns_label, free_name
 
@@ -55,7 +55,7 @@ def mounts(spec: Mapping[str, Any], kind: str) -> Iterator[Document]:
 
 def container_names(services: Sequence[str]) -> dict[str, str]:
     """What the *services* of one task are called as its containers, whose names are narrower."""
-    names = {name: name for name in services if COMPANION.match(name)}
+    names = {name: name for name in services if SIDECAR_NAME.match(name)}
     for name in sorted(set(services) - names.keys()):
         names[name] = free_name(dns_label(name), names.values())
     return names

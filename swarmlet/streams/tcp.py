@@ -136,8 +136,8 @@ def keep_alive(stream: trio.SocketStream, *, may_pause: bool = False) -> None:
     with suppress(OSError):  # the peer may have hung up already
         for level, option, value in _PROBES:
             stream.setsockopt(level, option, value)
-        patience = 0 if may_pause else _UNSENT_MILLISECONDS  # 0: as long as the peer answers
-        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, patience)
+        time_limit = 0 if may_pause else _UNSENT_MILLISECONDS  # 0: as long as the peer answers
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, time_limit)
 
 
 async def allow_pause(stream: trio.SocketStream) -> None:

@@ -77,14 +77,14 @@ class Pinging:
     every: int = 0  # ticks from one ping to the next
     again_at: int = 0  # ticks left when it is repeated; 0: no more
 
-    def begin(self, ticks: int, *, patience: int = 1) -> Send:
+    def begin(self, ticks: int, *, time_limit: int = 1) -> Send:
         """Wait *ticks* from now on; return the first ping.
 
-        Its answer has *patience* times as long as those of the others before the next one goes.
+        Its answer has *time_limit* times as long as those of the others before the next one goes.
         """
         self.ticks_left = ticks
         self.every = math.ceil(ticks / PINGS)
-        self.again_at = max(0, ticks - patience * self.every)
+        self.again_at = max(0, ticks - time_limit * self.every)
         return Send(self.address, (self.ping,))
 
     def tick(self) -> list[Send]:
@@ -262,7 +262,7 @@ class Prober:
         )
         # A round trip is measured only if there was one ping (Karn): so slow links get more time.
         wait = self._wait_for(record.short, self._config.ack_timeout)
-        return [probe.begin(wait, patience=2)]
+        return [probe.begin(wait, time_limit=2)]
 
     def _wait_for(self, target: ShortId, ticks: int) -> int:
         far = math.ceil(WAIT_ROUND_TRIPS * self._round_trip(target) / TICK)

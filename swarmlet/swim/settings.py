@@ -85,7 +85,7 @@ def read_settings(preset: str, knobs: Mapping[str, str]) -> Settings:
         origin = "was set, too" if "probe_period" in whole else f"is that of the preset {preset}"
         raise ValueError(
             f"ack_timeout: {knobs['ack_timeout']}, which was set, is not less than probe_period: "
-            f"{write_knob('probe_period', probe)}, which {origin}; "
+            f"{write_setting('probe_period', probe)}, which {origin}; "
             "`swarmlet update --gossip-set ack_timeout=` lets it follow probe_period"
         )
     return _settings(preset, given, whole)
@@ -110,7 +110,7 @@ def bend_settings(preset: str, knobs: Mapping[str, str]) -> Settings:
     return _settings(preset, given, whole)
 
 
-def write_knob(name: str, value: int) -> str:
+def write_setting(name: str, value: int) -> str:
     """Return *value* of knob *name* as people write it: 800ms, 2s, 24h, 4."""
     if not _is_time(name):
         return str(value)
@@ -144,10 +144,10 @@ def _read(preset: str, knobs: Mapping[str, str]) -> dict[str, float]:
         raise ValueError(
             f"no such gossip setting: {', '.join(unknown)}; there are {', '.join(BOUNDS)}"
         )
-    return {name: _read_knob(name, text) for name, text in knobs.items() if text}
+    return {name: _read_setting(name, text) for name, text in knobs.items() if text}
 
 
-def _read_knob(name: str, text: str) -> float:
+def _read_setting(name: str, text: str) -> float:
     least, most = BOUNDS[name]
     if _is_time(name):
         if _DURATION.fullmatch(text) is None:

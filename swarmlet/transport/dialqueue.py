@@ -13,7 +13,7 @@ import trio
 
 from swarmlet.transport.errors import explain_timeout
 
-#: Well below STRANGERS_PER_ADDRESS_MAX: the nodes behind one router share that.
+#: Well below ANONYMOUS_PER_ADDRESS_MAX: the nodes behind one router share that.
 HANDSHAKES_AT_ONCE = 16
 
 

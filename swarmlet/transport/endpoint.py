@@ -37,13 +37,13 @@ from swarmlet.transport.errors import BROKEN, EndOfStream, PeerRefused, explain_
 from swarmlet.transport.framing import Codec, FrameStream, close
 from swarmlet.transport.limits import Complaints, TaskIndex, discharge, source_of
 from swarmlet.transport.protocols import (
+    ANONYMOUS_LIFETIME,
     CONNECT_TIMEOUT,
     CONNECTIONS_MAX,
     HANDSHAKE_TIMEOUT,
     NEWS_LOOK,
     NEWS_TIMEOUT,
     RULES,
-    STRANGER_LIFETIME,
     Peer,
     Protocol,
 )
@@ -132,13 +132,13 @@ class Transport:
         *,
         codec: Codec = wire,
         handshake_timeout: float = HANDSHAKE_TIMEOUT,
-        stranger_lifetime: float = STRANGER_LIFETIME,
+        anonymous_lifetime: float = ANONYMOUS_LIFETIME,
     ) -> None:
         self._credentials = credentials
         self._admission = admission
         self._codec = codec
         self._handshake_timeout = handshake_timeout
-        self._stranger_lifetime = stranger_lifetime
+        self._anonymous_lifetime = anonymous_lifetime
         #: called when a peer says that our certificate has ended
         self.on_ended: Callable[[], object] = lambda: None
         self._census = TaskIndex()
@@ -226,7 +226,7 @@ class Transport:
                     return
                 peer, stream = arrival
                 if peer.node is None:  # and stays a stranger: it came to join
-                    with trio.move_on_after(self._stranger_lifetime):
+                    with trio.move_on_after(self._anonymous_lifetime):
                         await self._handle(handlers[peer.protocol], peer, stream)
                     await close(stream)
                     return
@@ -307,12 +307,12 @@ class Transport:
         self, protocol: Protocol, address: tuple[str, int], der: bytes | None, handlers: Handlers
     ) -> Peer:
         """Return who calls as _peer() does, after a moment for news of a node that is not known."""
-        patience = trio.current_time() + NEWS_TIMEOUT
+        time_limit = trio.current_time() + NEWS_TIMEOUT
         while True:
             try:
                 return self._peer(protocol, address, der, handlers)
             except Refused as refusal:
-                if refusal.reason not in _MAY_CHANGE or trio.current_time() >= patience:
+                if refusal.reason not in _MAY_CHANGE or trio.current_time() >= time_limit:
                     raise
             await trio.sleep(NEWS_LOOK)
 

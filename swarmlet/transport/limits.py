@@ -10,11 +10,11 @@ from collections import Counter, OrderedDict
 
 from swarmlet.identity import Role
 from swarmlet.transport.protocols import (
+    ANONYMOUS_MAX,
+    ANONYMOUS_PER_ADDRESS_MAX,
     CALLS_MAX,
     CALLS_PER_NODE_MAX,
     CONNECTIONS_MAX,
-    STRANGERS_MAX,
-    STRANGERS_PER_ADDRESS_MAX,
     STREAMS_PER_NODE_MAX,
     Protocol,
 )
@@ -103,10 +103,10 @@ class TaskIndex:
         """Return which bound forbids another connection from *source*, None if none does."""
         if self.strangers.total() + self.nodes.total() >= CONNECTIONS_MAX:
             return f"{CONNECTIONS_MAX} connections in all"
-        if self.strangers.total() >= STRANGERS_MAX:
-            return f"{STRANGERS_MAX} connections that are not admitted yet"
-        if self.strangers[source] >= STRANGERS_PER_ADDRESS_MAX:
-            return f"{STRANGERS_PER_ADDRESS_MAX} connections from there that are not admitted yet"
+        if self.strangers.total() >= ANONYMOUS_MAX:
+            return f"{ANONYMOUS_MAX} connections that are not admitted yet"
+        if self.strangers[source] >= ANONYMOUS_PER_ADDRESS_MAX:
+            return f"{ANONYMOUS_PER_ADDRESS_MAX} connections from there that are not admitted yet"
         return None
 
     def node_full(

@@ -80,7 +80,7 @@ WRITE_TIMEOUT = 60.0
 #: Seconds for a farewell to a peer that may not listen any more.
 CLOSE_TIMEOUT = 2.0
 #: Seconds of a whole connection of a caller without a certificate.
-STRANGER_LIFETIME = 60.0
+ANONYMOUS_LIFETIME = 60.0
 
 #: Bytes that wait to be written on one stream before senders have to wait as well.
 QUEUE_BYTES_MAX = 2 << 20
@@ -91,8 +91,8 @@ CONNECTIONS_MAX = 2048
 CALLS_MAX = 2048
 #: Connections that have not shown a certificate yet, or never will; in all, and from one address
 #: (one /64 of IPv6). A site's nodes behind one NAT come back together after a power cut.
-STRANGERS_MAX = 256
-STRANGERS_PER_ADDRESS_MAX = 64
+ANONYMOUS_MAX = 256
+ANONYMOUS_PER_ADDRESS_MAX = 64
 #: Streams that one admitted node may have open to us.
 STREAMS_PER_NODE_MAX = 128
 #: And those of the API. An older manager has one for each task here whose log it follows.

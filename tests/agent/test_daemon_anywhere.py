@@ -23,7 +23,7 @@ RUNS = 300 if IS_LONG else 10
 CUT_WHILE_CLEARING = [191088604] * 8
 NEVER, ALWAYS = RestartCondition.NONE, RestartCondition.ANY
 KINDS = PLAIN, CHECKED, replace(PLAIN, start_check=CHECKED.healthcheck)
-COMPANIONS = {
+SIDECARS = {
     "proxy": (True, ALWAYS),
     "migrate": (True, NEVER),
     "fill": (True, NEVER),
@@ -35,7 +35,7 @@ COMPANIONS = {
 def some_sidecars(rng):
     return tuple(
         Sidecar(name=name, container=rng.choice(KINDS), init=init, restart=restart)
-        for name, (init, restart) in COMPANIONS.items()
+        for name, (init, restart) in SIDECARS.items()
         if rng.random() < 0.6
     )
 

@@ -22,7 +22,7 @@ IMAGE = make_image(tar_of(("a", b"1")))
 @pytest.fixture
 async def store(tmp_path: Path) -> ImageStore:
     store = ImageStore(tmp_path)
-    store.shelf.port = 5000
+    store.hosted.port = 5000
     await store.open()
     await store.load(stream(oci_archive(IMAGE, "x:1")))
     return store
@@ -38,9 +38,9 @@ async def test_the_list_is_kept_until_the_store_changes(store: ImageStore) -> No
     assert held.current() is held.current()
     await store.tag("x:1", "x:2")
     assert names_in(held) == [("x:1", "x:2")]
-    await store.shelf.put("shop", "1", IMAGE.manifest, OCI_MANIFEST)
+    await store.hosted.put("shop", "1", IMAGE.manifest, OCI_MANIFEST)
     assert names_in(held) == [("x:1", "x:2"), ("localhost:5000/shop:1",)]
-    await store.shelf.remove("shop", ["1"])
+    await store.hosted.remove("shop", ["1"])
     await store.remove(IMAGE.id, force=True)
     assert names_in(held) == []
 
@@ -71,11 +71,11 @@ async def test_the_leader_follows_by_the_changes_alone(store: ImageStore) -> Non
     assert leader.holders is holders
     await store.import_rootfs(stream(tar_of(("d", b"1"))), reference="d")
     assert tell() == 1
-    await store.shelf.put("shop", "1", IMAGE.manifest, OCI_MANIFEST)
+    await store.hosted.put("shop", "1", IMAGE.manifest, OCI_MANIFEST)
     assert tell() == 2
     await store.remove("x:1")
     assert tell() == 1
-    await store.shelf.remove("shop", ["1"])
+    await store.hosted.remove("shop", ["1"])
     assert tell() == 0
     await store.collect((), tagged_too=True)
     assert tell() == 0

@@ -48,7 +48,7 @@ BOUNDARY = (
 )
 GIVEN_BACK = (TaskState.REJECTED, TaskState.FAILED)
 #: On a clock that jumps.
-PATIENCE = 3600.0
+TIMEOUT = 3600.0
 FEW = 50
 
 
@@ -100,7 +100,7 @@ def assigned(*ids: TaskId, desired: Desired = Desired.RUNNING) -> Assignment:
 
 
 async def until(holds: Callable[[], bool]) -> None:
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TIMEOUT):
         while not holds():
             time.sleep(0.0001)  # noqa: ASYNC251 (the clock jumps, and threads need theirs)
             await trio.sleep(1.0)

@@ -56,7 +56,7 @@ class Alone:
     swarm = ""
 
     def __init__(self, store: ImageStore) -> None:
-        self._shelf = store.shelf
+        self._shelf = store.hosted
 
     async def names(self) -> list[str]:
         return sorted(self._shelf.repositories())
@@ -112,10 +112,10 @@ async def test_images_of_other_processors_are_kept_and_given_back(tmp_path: Path
         await skopeo("--override-arch", "arm64", "copy", *plain, f"{place}:2", back)
         # Nothing of it is an image of this node, and a collection leaves it all.
         assert store.images() == ()
-        await store.shelf.collect(())
+        await store.hosted.collect(())
         await store.collect(())
         again = await new_store(tmp_path / "images")
-        assert again.shelf.entries() == store.shelf.entries()
+        assert again.hosted.entries() == store.hosted.entries()
         await skopeo("delete", "--tls-verify=false", f"{place}:2")
         assert await Alone(store).names() == []
 
@@ -149,7 +149,7 @@ async def test_manifest_without_its_blobs_is_refused(tmp_path: Path) -> None:
             answer = b"".join([part async for part in stream_]).decode()
     assert " 404 " in answer.partition("\r\n")[0]
     assert "MANIFEST_BLOB_UNKNOWN" in answer
-    assert store.shelf.entries() == {}
+    assert store.hosted.entries() == {}
 
 
 async def test_images_of_the_outside_are_read_once_for_other_engines(tmp_path: Path) -> None:
@@ -207,7 +207,7 @@ async def test_an_index_may_be_empty(tmp_path: Path) -> None:
     async with served(await new_store(tmp_path)) as port:
         assert await status_of(port, "PUT", "shop/manifests/1", index_of()) == 201
         assert await status_of(port, "PUT", "shop/manifests/2", b"{}") == 400
-    assert (await new_store(tmp_path)).shelf.find("shop", "1")
+    assert (await new_store(tmp_path)).hosted.find("shop", "1")
 
 
 async def test_a_signature_is_only_in_the_repositories_that_it_was_pushed_to(
@@ -221,10 +221,10 @@ async def test_a_signature_is_only_in_the_repositories_that_it_was_pushed_to(
         assert await status_of(port, "PUT", f"test/{path}", signature) == 201
         assert await status_of(port, "HEAD", f"test/{path}") == 200
         assert await status_of(port, "HEAD", f"shop/{path}") == 404
-        await store.shelf.put(
+        await store.hosted.put(
             "shop", IMAGE.digest.replace(":", "-"), index_of(signature), OCI_INDEX
         )
-        monkeypatch.setattr(store.shelf, "entries", dict)  # as if pushed to another node
+        monkeypatch.setattr(store.hosted, "entries", dict)  # as if pushed to another node
         assert await status_of(port, "HEAD", f"shop/{path}") == 200
 
 

@@ -163,7 +163,7 @@ async def test_a_manifest_deleted_by_digest_is_gone_until_it_is_pushed_again(
     for method, where in (("GET", path), ("HEAD", path), ("DELETE", path), ("GET", "manifests/1")):
         assert await shop.status(method, where) == 404
     assert await shop.status("GET", f"/v2/other/{path}") == 200
-    assert (await new_store(tmp_path / "images")).shelf.was_deleted("shop", digest_of(data))
+    assert (await new_store(tmp_path / "images")).hosted.was_deleted("shop", digest_of(data))
     with monkeypatch.context() as elsewhere:  # pushed again to another node
         tags = {"2": Descriptor(digest_of(data), len(data), OCI_MANIFEST)}
         elsewhere.setattr(Alone, "find", AsyncMock(return_value=Repository(tags)))
@@ -207,13 +207,13 @@ async def test_referrers_are_listed_filtered_kept_and_deleted(
             nursery.start_soon(attach, number)
     assert len(await shop.referrers(f"{image}?artifactType=a/config")) == 4
     monkeypatch.setattr(hosted, "UNTAGGED_AGE", -5.0)
-    await shop.store.shelf.collect(())
-    assert digest_of(signature) in shop.store.shelf.blobs()
+    await shop.store.hosted.collect(())
+    assert digest_of(signature) in shop.store.hosted.blobs()
     for left in reversed(range(5)):
         first, *_ = await shop.referrers(image)
         assert await shop.status("DELETE", f"manifests/{first['digest']}") == 202
         assert len(await shop.referrers(image)) == left
-    assert shop.store.shelf.tags("shop") == {}
+    assert shop.store.hosted.tags("shop") == {}
 
 
 async def test_referrers_that_a_client_has_listed_under_a_tag_are_found(shop: Shop) -> None:
@@ -240,7 +240,7 @@ async def test_content_may_be_named_by_sha512(
     reply = await shop.ask("GET", f"manifests/{name}")
     assert (reply.body, reply.headers["Docker-Content-Digest"]) == (data, name)
     assert await shop.status("GET", "tags/list") == 404
-    assert (await new_store(tmp_path / "images")).shelf.entries() == shop.store.shelf.entries()
+    assert (await new_store(tmp_path / "images")).hosted.entries() == shop.store.hosted.entries()
     # Another node fetches it with its blobs, and finds them again after a restart.
     monkeypatch.setattr(Alone, "find", AsyncMock(return_value=Repository({}, [shop.store])))
     other = await new_store(tmp_path / "other")

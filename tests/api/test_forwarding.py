@@ -100,17 +100,17 @@ async def test_leader_that_loses_its_power_while_it_is_dialled(
 ) -> None:
     """The connection breaks at once, the next try takes all its patience, then another leads."""
     follower = api.fake.nodes[H2]
-    dial, patience = follower.dial_api, [0.0, 5.0]
+    dial, time_limit = follower.dial_api, [0.0, 5.0]
 
     async def dial_api(node: NodeId | None, looks: bool) -> trio.abc.HalfCloseableStream:
-        if patience:
-            await trio.sleep(patience.pop(0))
+        if time_limit:
+            await trio.sleep(time_limit.pop(0))
             raise Unavailable("the leader cannot be reached")
         return await dial(node)
 
     monkeypatch.setattr(follower, "dial_api", dial_api)
     assert (await api.call("GET", "/services", node=H2)).status == 200
-    assert not patience
+    assert not time_limit
 
 
 async def test_the_leader_is_asked_in_the_version_of_the_client(api: Api) -> None:

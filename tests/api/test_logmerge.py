@@ -23,7 +23,7 @@ def _part(*times: str) -> Part:
 
 
 async def test_merge_waits_for_certainty_when_nothing_is_followed() -> None:
-    merge = Merge(patience=math.inf)
+    merge = Merge(time_limit=math.inf)
     one, two = _source(), _source()
     merge.add(one)
     merge.add(two)
@@ -52,7 +52,7 @@ async def test_merge_waits_for_certainty_when_nothing_is_followed() -> None:
 async def test_merge_that_follows_waits_once_for_a_silent_source(
     autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
 ) -> None:
-    merge = Merge(patience=ORDER_SECONDS)
+    merge = Merge(time_limit=ORDER_SECONDS)
     busy, silent = _source(), _source()
     merge.add(busy)
     merge.add(silent)
@@ -69,7 +69,7 @@ async def test_merges_whose_patience_ends_together_go_on_a_few_at_a_time(mock_cl
     shown = []
 
     async def follow():
-        merge = Merge(patience=ORDER_SECONDS)
+        merge = Merge(time_limit=ORDER_SECONDS)
         merge.add(busy := _source())
         merge.add(_source())
         nursery.start_soon(busy.send, _part("1"))
@@ -91,7 +91,7 @@ async def test_merges_whose_patience_ends_together_go_on_a_few_at_a_time(mock_cl
 async def test_merge_that_follows_waits_once_for_all_that_fell_silent(
     autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
 ) -> None:
-    merge, began = Merge(patience=ORDER_SECONDS), trio.current_time()
+    merge, began = Merge(time_limit=ORDER_SECONDS), trio.current_time()
     for number in reversed(range(100)):
         merge.add(source := _source())
         nursery.start_soon(source.send, _part(f"{number:02}"))
@@ -105,7 +105,7 @@ async def test_merge_that_follows_waits_once_for_all_that_fell_silent(
 async def test_merge_that_follows_waits_for_a_source_that_it_has_held_up(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    merge, long, short = Merge(patience=ORDER_SECONDS), _source(), _source()
+    merge, long, short = Merge(time_limit=ORDER_SECONDS), _source(), _source()
     merge.add(long)
     merge.add(short)
 

@@ -19,7 +19,7 @@ async def notices(driver: str, address: str, **more: str) -> str:
 
 
 @pytest.fixture(autouse=True)
-def patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logservers, "ANSWER_SECONDS", 30)
 
 

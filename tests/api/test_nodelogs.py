@@ -118,7 +118,7 @@ async def test_a_second_piece_is_asked_for_only_where_there_is_room_for_it(
 
 
 async def test_the_merge_makes_the_lines_of_few_sources_in_one_round() -> None:
-    merge, made = Merge(patience=1), list[None]()
+    merge, made = Merge(time_limit=1), list[None]()
 
     def part() -> list[Entries]:
         made.append(None)

@@ -64,7 +64,7 @@ class Site:
     async def left(self, *pins: Digest) -> list[MadeImage]:
         """The images that are whole after a collection."""
         current = {f"shop:{tag}": target.digest for tag, target in self.tags.items()}
-        await self.store.shelf.collect(pins, self.swarm, current)
+        await self.store.hosted.collect(pins, self.swarm, current)
         await self.store.collect(pins)
         return [image for image in (OLD, NEW) if all(map(self.store.has, image.blobs))]
 
@@ -83,9 +83,9 @@ async def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
 async def test_the_image_stays_that_the_swarm_means(site: Site, hears: bool, answers: bool) -> None:
     site.hears, site.answers = hears, answers
     assert await site.push(NEW) == (201 if answers else 503)
-    assert site.store.shelf.tags("shop")["1"].digest == (NEW if answers else OLD).digest
+    assert site.store.hosted.tags("shop")["1"].digest == (NEW if answers else OLD).digest
     assert await site.left() == [NEW if hears else OLD]
-    assert len(site.store.shelf.entries()) == 1
+    assert len(site.store.hosted.entries()) == 1
 
 
 @pytest.mark.parametrize("reference", ["1", OLD.digest])

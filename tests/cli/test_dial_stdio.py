@@ -9,7 +9,7 @@ from pathlib import Path
 from subprocess import PIPE, Popen
 
 from tests.cli.test_entry import MAIN
-from tests.lab.waiting import PATIENCE
+from tests.lab.waiting import TIMEOUT
 
 
 def test_it_outlasts_the_input_of_its_client_but_not_the_client(tmp_path: Path) -> None:
@@ -17,7 +17,7 @@ def test_it_outlasts_the_input_of_its_client_but_not_the_client(tmp_path: Path) 
     words = [sys.executable, "-c", MAIN, "system", "dial-stdio"]
     variables = os.environ | {"SWARMLET_HOST": f"unix://{path}"}
     with socket.create_server(path, family=socket.AF_UNIX) as listener:
-        listener.settimeout(PATIENCE)
+        listener.settimeout(TIMEOUT)
         with (
             Popen(words, stdin=PIPE, stdout=PIPE, env=variables) as process,
             listener.accept()[0] as daemon,
@@ -29,4 +29,4 @@ def test_it_outlasts_the_input_of_its_client_but_not_the_client(tmp_path: Path) 
             daemon.sendall(b"late")
             assert process.stdout.read(4) == b"late"
             process.stdout.close()
-            assert process.wait(PATIENCE) == 0
+            assert process.wait(TIMEOUT) == 0

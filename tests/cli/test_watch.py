@@ -76,10 +76,10 @@ def test_a_slow_answer_makes_a_longer_pause(
     now, slept = [0.0], list[float]()
     clock = SimpleNamespace(monotonic=lambda: now[-1], sleep=slept.append)
     monkeypatch.setattr(watch, "time", clock)
-    patience = watch._Patience(Client())
+    time_limit = watch._Retries(Client())
     now.append(100.0)  # what came before the question does not count
-    patience.ask(lambda: now.append(100.0 + took))
-    patience.pause(within=0)
+    time_limit.ask(lambda: now.append(100.0 + took))
+    time_limit.pause(within=0)
     assert slept == [pause]
 
 
@@ -222,7 +222,7 @@ def test_what_a_manager_knew_last_is_no_proof(shell: Shell, clock: Clock, back_a
     clock.events[1] = lambda: lose_majority("no manager leads")
     clock.events[back_at] = lambda: lose_majority("")
     code, out, said = shell.type("h2: swarmlet service create --name web a")
-    if back_at < watch.PATIENCE_SECONDS:
+    if back_at < watch.TIMEOUT_SECONDS:
         assert (code, "converged" in out, clock.now) == (0, True, back_at)
     else:
         assert (code, "converged" in out, "no manager leads" in said) == (1, False, True)
@@ -242,7 +242,7 @@ def test_it_waits_on_the_watch_of_a_leader_that_has_one(
 
     monkeypatch.setattr(watch, "time", SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: None))
     monkeypatch.setattr(Client, "get", get)
-    patience = watch._Patience(Client())
+    time_limit = watch._Retries(Client())
     for _ in range(3):
-        patience.pause()
+        time_limit.pause()
     assert asked == cursors

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import docker
 
-from tests.clients.groups import PATIENCE, eventually, remove_containers, run_groups
+from tests.clients.groups import TIMEOUT, eventually, remove_containers, run_groups
 
 IMAGE = "busybox:latest"
 SERVE = ["sh", "-c", "echo It works. > /tmp/index.html; exec httpd -f -p 80 -h /tmp"]
@@ -22,7 +22,7 @@ LABELS = {
     "traefik.http.routers.web.rule": "PathPrefix(`/`)",
     "traefik.http.services.web.loadbalancer.server.port": "80",
 }
-client = docker.from_env(timeout=PATIENCE)
+client = docker.from_env(timeout=TIMEOUT)
 socket = os.environ["DOCKER_HOST"]
 
 

@@ -33,10 +33,10 @@ from docker.types import (
 )
 from docker.utils.socket import next_frame_header, read_exactly
 
-from tests.clients.groups import PATIENCE, eventually, remove_containers, run_groups
+from tests.clients.groups import TIMEOUT, eventually, remove_containers, run_groups
 
 IMAGE = "busybox:latest"
-client = docker.from_env(timeout=PATIENCE)
+client = docker.from_env(timeout=TIMEOUT)
 api = client.api
 
 
@@ -267,7 +267,7 @@ def lives() -> None:
     for condition in ("next-exit", "removed"):
         # The head of the answer says that the daemon has begun to wait.
         url = f"{api.base_url}/containers/{box.id}/wait"
-        end = api.post(url, params={"condition": condition}, stream=True, timeout=PATIENCE)
+        end = api.post(url, params={"condition": condition}, stream=True, timeout=TIMEOUT)
         box.restart(timeout=0)
         box.stop(timeout=0)
         if condition == "removed":

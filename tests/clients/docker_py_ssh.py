@@ -8,11 +8,11 @@ import tarfile
 
 import docker
 
-from tests.clients.groups import PATIENCE
+from tests.clients.groups import TIMEOUT
 
 
 def use(*, by_openssh: bool) -> None:
-    client = docker.from_env(timeout=PATIENCE, use_ssh_client=by_openssh)
+    client = docker.from_env(timeout=TIMEOUT, use_ssh_client=by_openssh)
     assert client.ping()
     words = ["sh", "-c", "echo up; exec sleep 1000"]
     box = client.containers.run("busybox", words, detach=True, stop_signal="KILL")

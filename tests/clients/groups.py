@@ -9,13 +9,13 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 #: Seconds after which a busy machine does not answer any more.
-PATIENCE = 120
+TIMEOUT = 120
 
 
 def eventually(look: Callable[[], Any], until: Callable[[Any], object] = bool) -> Any:
     """Look until what is seen is right, and return that."""
     last: Any = None
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while time.monotonic() < end:
         try:
             last = look()

@@ -14,7 +14,7 @@ from typing import Any
 
 import docker
 
-from tests.clients.groups import PATIENCE, eventually, remove_containers, run_groups
+from tests.clients.groups import TIMEOUT, eventually, remove_containers, run_groups
 
 IMAGE = "localhost/app:1"
 SOCKET = os.environ["DOCKER_HOST"].removeprefix("unix://")
@@ -24,7 +24,7 @@ client = docker.from_env()
 def ask(method: str, path: str, body: Any = None, **query: Any) -> Any:
     words = {k: v if isinstance(v, str) else json.dumps(v) for k, v in query.items()}
     url = client.api.base_url + path
-    answer = client.api.request(method, url, json=body, params=words, timeout=PATIENCE)
+    answer = client.api.request(method, url, json=body, params=words, timeout=TIMEOUT)
     assert answer.ok, (method, path, body, answer.text)
     return answer.json() if answer.content else None
 
@@ -48,7 +48,7 @@ def console(container: str, script: str) -> str:
     assert bytes.fromhex(id_)
     body = '{"Tty":true,"Detach":false}\n'
     with socket.socket(socket.AF_UNIX) as line:
-        line.settimeout(PATIENCE)
+        line.settimeout(TIMEOUT)
         line.connect(SOCKET)
         line.sendall(
             f"POST /exec/{id_}/start HTTP/1.1\r\nHost: \r\nConnection: Upgrade\r\nUpgrade: tcp\r\n"

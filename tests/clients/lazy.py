@@ -16,7 +16,7 @@ from typing import Any
 import docker
 import pyte
 
-from tests.clients.groups import PATIENCE, eventually, remove_containers, run_groups
+from tests.clients.groups import TIMEOUT, eventually, remove_containers, run_groups
 
 IMAGE = "busybox:latest"
 ROWS, COLUMNS = 60, 200
@@ -27,7 +27,7 @@ AGAIN_AFTER = 20
 #: Seconds for which a person looks at a tab before going on to the next.
 TAB_SECONDS = 4
 
-client = docker.from_env(timeout=PATIENCE)
+client = docker.from_env(timeout=TIMEOUT)
 
 
 class Person:

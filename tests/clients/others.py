@@ -12,7 +12,7 @@ import aiodocker
 import docker
 from python_on_whales import DockerClient
 
-from tests.clients.groups import PATIENCE, remove_containers, run_groups
+from tests.clients.groups import TIMEOUT, remove_containers, run_groups
 
 IMAGE = "busybox:latest"
 os.environ["TESTCONTAINERS_RYUK_DISABLED"] = "true"
@@ -22,7 +22,7 @@ async def said(stream: Any, wanted: bytes) -> None:
     """Read until *wanted* was said: a terminal gives a line in pieces."""
     text = b""
     while wanted not in text:
-        text += (await asyncio.wait_for(stream.read_out(), PATIENCE)).data
+        text += (await asyncio.wait_for(stream.read_out(), TIMEOUT)).data
 
 
 async def use_aiodocker() -> None:
@@ -46,7 +46,7 @@ async def use_aiodocker() -> None:
             assert (await stream.read_out()).data == b"got typed\n"
         assert (await box.wait())["StatusCode"] == 0
         assert "".join(await box.log(stdout=True)) == "one\ngot typed\n"
-        while (event := await asyncio.wait_for(events.get(), PATIENCE))["Action"] != "die":
+        while (event := await asyncio.wait_for(events.get(), TIMEOUT))["Action"] != "die":
             assert event["Type"]
         config = {"Image": IMAGE, "Cmd": ["sleep", "600"], "StopSignal": "SIGKILL"}
         box = await client.containers.create_or_replace("aio", config)
@@ -67,7 +67,7 @@ async def use_aiodocker() -> None:
             await socket.send_bytes(text)
             echoed = b""
             while len(echoed) < len(text):
-                echoed += await socket.receive_bytes(timeout=PATIENCE)
+                echoed += await socket.receive_bytes(timeout=TIMEOUT)
             assert echoed == text
         await socket.close()
         stats = await box.stats(stream=False)

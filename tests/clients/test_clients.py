@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.groups import PATIENCE
+from tests.clients.groups import TIMEOUT
 from tests.e2e.test_private_registry import configure_registry
 from tests.engine.box import box
 from tests.seeds import IS_LONG
@@ -61,7 +61,7 @@ async def test_client(client: str) -> None:
             "PYTHONPATH": ROOT,
             "NODE_PATH": CLIENTS / "node_modules",
             "TESTCONTAINERS_RYUK_DISABLED": "true",
-            "DOCKER_TIMEOUT": PATIENCE,
+            "DOCKER_TIMEOUT": TIMEOUT,
             "ANSIBLE_COLLECTIONS_PATH": CLIENTS,
             "ANSIBLE_HOME": f"{b.lab.folder}/ansible",
             "ANSIBLE_PIPELINING": "1",

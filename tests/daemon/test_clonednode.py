@@ -8,7 +8,7 @@ import trio
 from trio.testing import memory_stream_pair
 
 from swarmlet.cluster import wire
-from swarmlet.cluster.session import Twin
+from swarmlet.cluster.session import CloneNotice
 from swarmlet.daemon import clonednode
 from swarmlet.daemon.clonednode import PAUSE_LATER, CloneDetector, stays
 from swarmlet.engine.host import BOOT_SECONDS
@@ -18,7 +18,9 @@ from swarmlet.util.waiting import Notifier
 
 
 def twin(age, has_moved=False, index=9, epoch=7, has_peers=False):
-    return Twin(life=1, epoch=epoch, age=age, has_moved=has_moved, index=index, has_peers=has_peers)
+    return CloneNotice(
+        life=1, epoch=epoch, age=age, has_moved=has_moved, index=index, has_peers=has_peers
+    )
 
 
 @pytest.mark.parametrize(

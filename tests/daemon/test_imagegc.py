@@ -106,7 +106,7 @@ async def test_a_host_in_no_swarm_keeps_its_images_and_clears_its_registry(
     for image in (old, new):
         for digest, data in image.blobs.items():
             await store.ingest(digest, len(data), stream(data))
-        await store.shelf.put("shop", "1", image.manifest, OCI_MANIFEST)
+        await store.hosted.put("shop", "1", image.manifest, OCI_MANIFEST)
     await store.fetch(fetched.digest, FakeSource(fetched.blobs))
     await store.uploads.append(await store.uploads.begin(), stream(b"half a layer"))
     for age in ("hosted.UNTAGGED_AGE", "store.ORPHAN_AGE", "hosted.IDLE_MAX"):

@@ -283,7 +283,7 @@ async def test_a_pushed_image_that_went_with_its_node_gets_a_warning(
     world, store = World(2), ImageStore(tmp_path)
     world.write(ImageTag(id="web:1", digest=PUSHED, node=NodeId(node)))
     world.edit_node("n2", state=NodeState.DOWN)
-    leadership, store.shelf.port = lead(world), 1
+    leadership, store.hosted.port = lead(world), 1
     pinner = ImagePinner(store, lambda: leadership)
     pinned = await pinner.choose(NAME + end, "", ask_registry=False)
     assert pinned.image == f"{NAME}@{PUSHED}"

@@ -49,7 +49,7 @@ async def test_tags_come_along_whichever_answer_is_lost(
     for digest, data in IMAGE.blobs.items():
         await store.ingest(digest, len(data), stream(data))
     for tag in ("1", "taken", "2"):
-        await store.shelf.put("shop", tag, IMAGE.manifest, OCI_MANIFEST)
+        await store.hosted.put("shop", tag, IMAGE.manifest, OCI_MANIFEST)
     leader, node = Leader(lost), Mock(cluster_id="one")
     node.agent.link.wait_connected = trio.lowlevel.checkpoint
     own = registry.NodeRegistry(5000, store, lambda: node, leader.respond, Mock(), str)

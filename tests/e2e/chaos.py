@@ -28,7 +28,7 @@ GOOD_PORT: Final = 8080
 #: Seconds within which a wrong object must be gone once somebody removes it. Programs alone have
 #: taken twenty to start.
 REMOVED_WITHIN: Final = 60.0
-PATIENCE: Final = 90.0
+TIMEOUT: Final = 90.0
 #: A task that starts again gets requests when its server listens.
 HEALTH: Final = (
     *("--health-cmd", "wget -q -O /dev/null http://127.0.0.1/"),
@@ -113,7 +113,7 @@ class BadDays:
         """Make one mistake of the kind *row*, and judge."""
         answered = self.client.answered
         await ROWS[row](self)
-        await eventually(lambda: self.client.answered > answered, within=PATIENCE)
+        await eventually(lambda: self.client.answered > answered, within=TIMEOUT)
         self.judge()
 
     async def finish(self) -> None:
@@ -121,11 +121,11 @@ class BadDays:
         await self.remove_services()
         await self._ask_manager("service", "rm", GOOD)
         for host in self.swarm.hosts:
-            await eventually(partial(_containers, host), until=_nothing, within=PATIENCE)
+            await eventually(partial(_containers, host), until=_nothing, within=TIMEOUT)
         self.judge()
         for host in reversed(self.swarm.hosts):
             await host.run("swarmlet", "leave", "--force")
-            left = await eventually(partial(left_on, host), until=_nothing, within=PATIENCE)
+            left = await eventually(partial(left_on, host), until=_nothing, within=TIMEOUT)
             assert not left
 
 
@@ -191,10 +191,10 @@ async def failed_updates(days: BadDays) -> None:
     made = await days.create("--replicas", "3", "--update-failure-action", "rollback")
     assert not made.code, made
     name = days._services[-1]
-    await days.swarm.wait_running(name, 3, within=PATIENCE)
+    await days.swarm.wait_running(name, 3, within=TIMEOUT)
     command = ["service", "update", "--args", "/no/such/program", name]
-    await days.swarm.first.run("swarmlet", *command, check=False, within=PATIENCE)
-    await days.swarm.wait_running(name, 3, within=PATIENCE)
+    await days.swarm.first.run("swarmlet", *command, check=False, within=TIMEOUT)
+    await days.swarm.wait_running(name, 3, within=TIMEOUT)
 
 
 async def power_cut(days: BadDays) -> None:
@@ -215,7 +215,7 @@ async def power_cut(days: BadDays) -> None:
     await host.boot()
     await host.start_daemon()
     await host.wait_ready()
-    await days.swarm.wait_running(GOOD, len(days.swarm.hosts), within=PATIENCE)
+    await days.swarm.wait_running(GOOD, len(days.swarm.hosts), within=TIMEOUT)
     await days.swarm.ask_until(host, {GOOD}, GOOD_PORT)
     outage.ended = time.monotonic()
 

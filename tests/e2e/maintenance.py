@@ -22,7 +22,7 @@ from tests.e2e.cluster import swarm
 from tests.lab import Host, eventually
 from tests.lab.host import PORT
 
-PATIENCE = 120.0
+TIMEOUT = 120.0
 #: Seconds within which the chores and faults of a round begin, and for which a fault may last.
 SPREAD, LASTS = 1.5, (0.0, 1.0, 3.0, 8.0, 15.0)
 SERVE = "httpd", "-f", "-p", "80", "-h", "/run/secrets"
@@ -62,14 +62,14 @@ class Upkeep:
 
         async def once():
             host = on or self.manager()
-            said = await host.run("swarmlet", *words, stdin=stdin, check=False, within=PATIENCE)
+            said = await host.run("swarmlet", *words, stdin=stdin, check=False, within=TIMEOUT)
             self.note(f"{host.name}$ {' '.join(words)[:90]}: {said.code} {said.stderr.strip()}")
             return said
 
         def is_done(said):
             return not said.code or any(text in said.stderr for text in done_if)
 
-        return (await eventually(once, until=is_done, within=PATIENCE, every=1)).stdout.strip()
+        return (await eventually(once, until=is_done, within=TIMEOUT, every=1)).stdout.strip()
 
     def note(self, text):
         self.story.append(f"{time.strftime('%T')} {text}")
@@ -110,7 +110,7 @@ class Upkeep:
                 for work in works:
                     nursery.start_soon(later, self.rng.uniform(0, SPREAD), work)
             self.note("all is typed")
-            await eventually(self._judge, within=PATIENCE, every=0.5)
+            await eventually(self._judge, within=TIMEOUT, every=0.5)
             porter.cancel_scope.cancel()
         for host in self.hosts:
             _, found, rest = host.log.read_text(errors="replace").partition("Traceback")
@@ -241,7 +241,7 @@ async def _join_again(u, host):
         u.note(f"{host.name}$ join {at} as {role}: {said.code} {said.stderr.strip()}")
         return not said.code or "already part of" in said.stderr
 
-    await eventually(join, within=PATIENCE, every=1)
+    await eventually(join, within=TIMEOUT, every=1)
     if role == "manager":
         u.managers.add(host.name)
 

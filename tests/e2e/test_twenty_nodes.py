@@ -28,7 +28,7 @@ MANAGERS, WORKERS = 3, 17
 #: They follow the address of their card.
 OPTIONS = ("--listen", f"0.0.0.0:{PORT}", "--advertise", "eth0")
 #: Far more than any of it takes on a machine that does nothing else.
-PATIENCE = 120.0
+TIMEOUT = 120.0
 
 #: What the log says when gossip changes its mind for the worse: whom it is about, and who began.
 VERDICT = re.compile(r" member (suspect|dead) member=(\S+) .* by=(\S+)$", re.MULTILINE)
@@ -64,7 +64,7 @@ class Group:
         await eventually(
             lambda: self._differences(present),
             until=lambda found: not found,
-            within=PATIENCE,
+            within=TIMEOUT,
             every=0.5,
         )
 
@@ -98,7 +98,7 @@ class Group:
             nodes = await self.swarm.nodes()
             return {name: (node["ID"], node["Status"]["State"]) for name, node in nodes.items()}
 
-        await eventually(look, until=lambda found: found == wanted, within=PATIENCE, every=0.5)
+        await eventually(look, until=lambda found: found == wanted, within=TIMEOUT, every=0.5)
 
 
 class Verdicts:

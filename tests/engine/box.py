@@ -12,7 +12,7 @@ import pytest
 
 from tests.images.busybox import busybox_rootfs
 from tests.lab import Completed, Host, Lab, LabError, eventually
-from tests.lab.waiting import PATIENCE
+from tests.lab.waiting import TIMEOUT
 
 #: Stories that are told with both: what Docker's client does, ours does as well.
 both_clients = pytest.mark.parametrize("client", ["docker", "swarmlet"])
@@ -54,7 +54,7 @@ class Box:
     async def state(self, name: str) -> str:
         return await self.out("inspect", "-f", "{{.State.Status}}", name)
 
-    async def wait_state(self, name: str, wanted: str, *, within: float = PATIENCE) -> None:
+    async def wait_state(self, name: str, wanted: str, *, within: float = TIMEOUT) -> None:
         await eventually(
             lambda: self.state(name), until=lambda found: found == wanted, within=within
         )

@@ -13,7 +13,7 @@ import trio
 from tests.lab import Host
 from tests.lab.host import Running
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 #: Rows and columns, such as no terminal has by itself.
 SIZE = (33, 77)
 
@@ -27,7 +27,7 @@ class Terminal:
 
     async def see(self, text: str) -> None:
         """Wait until *text* stands on the screen behind what was waited for before."""
-        with trio.move_on_after(PATIENCE) as waiting:
+        with trio.move_on_after(TIMEOUT) as waiting:
             while text.encode() not in self.seen:
                 await trio.lowlevel.wait_readable(self._leader)
                 try:
@@ -42,7 +42,7 @@ class Terminal:
 
     async def end(self) -> int:
         """Wait for the command's end and return its exit code."""
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._drain)
                 code = await self._process.wait()

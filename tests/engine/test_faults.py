@@ -24,7 +24,7 @@ from tests.seeds import some_of
 pytestmark = pytest.mark.level4
 
 FEW = 25
-PATIENCE = 60.0
+TIMEOUT = 60.0
 #: They are the boundary, which cannot contain itself, or carry all containers at once.
 BOUNDARY = (
     "Monitor._live",
@@ -71,7 +71,7 @@ async def life(engine: Engine, faults: Faults) -> None:
     if faults.step:
         print("   ", [failure for failure in failures if failure], victim.fault)
     if victim.id in engine.containers:
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             await engine.remove(victim, force=True)
     assert victim.id not in engine.containers
     assert victim.id not in engine.supervisor.containers

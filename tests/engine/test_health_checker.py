@@ -184,16 +184,16 @@ async def test_a_check_that_cannot_be_made_has_failed_and_no_more() -> None:
 
 @pytest.mark.level4
 @pytest.mark.parametrize(
-    ("line", "patience"),
+    ("line", "time_limit"),
     [
         ("sleep 1000 || exit 7", "REAPING_SECONDS"),
         ("until test -e /done; do sleep 0.1; done; exit 7", "FINISHING_SECONDS"),
     ],
 )
 async def test_the_first_process_gets_no_killed_child_of_a_check(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: str, patience: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: str, time_limit: str
 ) -> None:
-    monkeypatch.setattr(checker, patience, 60)
+    monkeypatch.setattr(checker, time_limit, 60)
     lab = Lab(tmp_path, make_layer(tmp_path / "layer"))
     try:
         async with lab.supervisor() as supervisor:

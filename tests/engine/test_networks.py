@@ -31,7 +31,7 @@ from swarmlet.model.networkoptions import NAME_OPTION
 from swarmlet.network.local import local_sandbox
 from tests.engine.box import Box, box
 from tests.lab import eventually
-from tests.overlay.lab import PATIENCE, answering, socket_in
+from tests.overlay.lab import TIMEOUT, answering, socket_in
 from tests.overlay.test_dual_stack import socket_in as six_socket_in
 
 YARD = LocalNetwork(
@@ -574,7 +574,7 @@ async def test_a_range_of_ports_costs_few_rules_and_all_answer_by_ipv6() -> None
         routes = partial(b.host.run, "ip", "-6", "route", "show", "table", "local")
         await eventually(routes, until=lambda found: "fd00:77::1" in found.stdout)
         async with answering(inside, "a", 40998), answering(inside, "b", 40999):
-            with trio.fail_after(PATIENCE), six_socket_in(outside) as client:
+            with trio.fail_after(TIMEOUT), six_socket_in(outside) as client:
                 await client.bind(("::1", 0))
                 for name, port in (("a", 40998), ("b", 40999)) * 2:
                     await client.sendto(b"?", ("fd00:77::1", port))

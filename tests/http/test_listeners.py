@@ -21,7 +21,7 @@ from swarmlet.model import Role
 from tests.api.fake import H1
 from tests.api.test_http import Wire, echo
 from tests.lab.connections import is_probed, reset
-from tests.lab.waiting import PATIENCE
+from tests.lab.waiting import TIMEOUT
 
 
 @asynccontextmanager
@@ -29,7 +29,7 @@ async def listening(context: ssl.SSLContext | None = None) -> AsyncIterator[int]
     async def respond(request: Request) -> Answer:
         return json_response(request.address)
 
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TIMEOUT):
         async with trio.open_nursery() as nursery:
             yield await nursery.start(serve_http, "127.0.0.1", 0, respond, context)
             nursery.cancel_scope.cancel()
@@ -74,8 +74,8 @@ async def test_a_client_may_leave_before_it_hears_that_it_needs_tls() -> None:
 
 async def test_who_is_refused_by_tls_may_end_its_request(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else it would tell its user of a broken pipe, and not of the reason."""
-    monkeypatch.setattr("swarmlet.http.serving.LINGER_SECONDS", PATIENCE)
-    monkeypatch.setattr("swarmlet.http.listeners.HANDSHAKE_SECONDS", PATIENCE)
+    monkeypatch.setattr("swarmlet.http.serving.LINGER_SECONDS", TIMEOUT)
+    monkeypatch.setattr("swarmlet.http.listeners.HANDSHAKE_SECONDS", TIMEOUT)
     async with (
         listening(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)) as port,
         await trio.open_tcp_stream("127.0.0.1", port) as client,

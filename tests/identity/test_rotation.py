@@ -19,8 +19,8 @@ from swarmlet.identity import (
 from swarmlet.identity.certificates import digest_of
 from swarmlet.identity.rotation import (
     GRACE,
-    PATIENCE,
     RENEWALS_PER_SECOND,
+    TIMEOUT,
     NodeTrust,
     Phase,
     Rotation,
@@ -65,8 +65,8 @@ def test_new_root_is_known_before_it_signs() -> None:
 
 
 def test_node_that_does_not_take_the_bundle_is_not_waited_for() -> None:
-    assert advance(begun(), [OLD], now=NOW + PATIENCE - 1).phase is Phase.DISTRIBUTE
-    assert advance(begun(), [OLD], now=NOW + PATIENCE).phase is Phase.REISSUE
+    assert advance(begun(), [OLD], now=NOW + TIMEOUT - 1).phase is Phase.DISTRIBUTE
+    assert advance(begun(), [OLD], now=NOW + TIMEOUT).phase is Phase.REISSUE
 
 
 def test_node_that_is_away_holds_nothing_up() -> None:
@@ -89,7 +89,7 @@ def test_compromised_root_leaves_no_trace() -> None:
     assert advance(reissue, [TOLD], now=NOW + 1) == reissue
     for gone in (
         advance(reissue, [MOVED], now=NOW + 1),
-        advance(reissue, [TOLD], now=NOW + PATIENCE),
+        advance(reissue, [TOLD], now=NOW + TIMEOUT),
     ):
         assert gone.phase is Phase.STABLE
         assert (gone.bundle.roots, gone.bundle.retired) == ((R2.certificate,), ())

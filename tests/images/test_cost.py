@@ -149,12 +149,12 @@ async def test_tables_larger_than_a_manifest_may_be_are_read_again(
     monkeypatch.setattr("swarmlet.images.document.DOCUMENT_BYTES_MAX", 2000)
     manifest = await store.read_document(store.resolve("app:0").digest)
     for number in range(MANY):
-        await store.shelf.put("shop", str(number), manifest, OCI_MANIFEST)
+        await store.hosted.put("shop", str(number), manifest, OCI_MANIFEST)
     assert all((tmp_path / name).stat().st_size > 2000 for name in ("index.json", "registry.json"))
     again = ImageStore(tmp_path)
     await again.open()
     assert again.images() == store.images()
-    assert again.shelf.entries() == store.shelf.entries()
+    assert again.hosted.entries() == store.hosted.entries()
 
 
 async def test_steps_are_encoded_once_and_may_come_while_they_are_written(

@@ -120,9 +120,9 @@ async def test_rotten_configuration_takes_its_image_along(
     again = ImageStore(tmp_path / "images")
     await again.open()
     assert [found.digest for found in again.images()] == [other.digest]
-    shelf = FakeSource(image.blobs)
-    await again.fetch(image.digest, shelf)
-    assert [digest for digest, _ in shelf.asked] == [image.id]
+    hosted = FakeSource(image.blobs)
+    await again.fetch(image.digest, hosted)
+    assert [digest for digest, _ in hosted.asked] == [image.id]
     assert again.config(image.digest).argv == ("/bin/sh",)
 
 

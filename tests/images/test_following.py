@@ -128,8 +128,8 @@ async def test_layers_that_are_not_kept_are_written_once(
 ) -> None:
     noise = random.Random(1).randbytes(3 << 20)  # more than a pipe holds
     image = make_image(FIRST, tar_of(("noise", noise)), compress=compress)
-    shelf = FakeSource(image.blobs)
-    await store.fetch(image.digest, shelf, reference="shop:1", unpacks=True, is_kept=False)
+    hosted = FakeSource(image.blobs)
+    await store.fetch(image.digest, hosted, reference="shop:1", unpacks=True, is_kept=False)
     assert stored_bytes(tmp_path) < 10_000
 
     again = ImageStore(tmp_path)
@@ -141,7 +141,7 @@ async def test_layers_that_are_not_kept_are_written_once(
         await complete_image(again, image.digest)
 
     async def ask_others(name: str) -> bool:
-        return bool(await again.fetch(image.digest, shelf, reference=name))
+        return bool(await again.fetch(image.digest, hosted, reference=name))
 
     again.ask_others = ask_others
     await complete_image(again, image.digest)
@@ -165,14 +165,14 @@ async def test_layers_that_are_not_kept_come_from_who_does_not_lie(
 async def test_to_wait_for_a_layer_does_not_store_those_before_it(
     store: ImageStore, image: MadeImage
 ) -> None:
-    shelf = FakeSource({digest: data for digest, data in image.blobs.items() if data != SECOND})
+    hosted = FakeSource({digest: data for digest, data in image.blobs.items() if data != SECOND})
     with pytest.raises(BlobNotFound):
-        await store.fetch(image.digest, shelf, unpacks=True, is_kept=False)
-    shelf.blobs = image.blobs
-    await store.fetch(image.digest, shelf, unpacks=True, is_kept=False)
+        await store.fetch(image.digest, hosted, unpacks=True, is_kept=False)
+    hosted.blobs = image.blobs
+    await store.fetch(image.digest, hosted, unpacks=True, is_kept=False)
     assert store.is_unpacked(image.digest)
     assert not store.has(digest_of(FIRST))
-    assert shelf.asked.count((digest_of(FIRST), 0)) == 1
+    assert hosted.asked.count((digest_of(FIRST), 0)) == 1
 
 
 async def test_on_a_bad_link_layers_are_kept_so_that_they_go_on(
@@ -183,7 +183,7 @@ async def test_on_a_bad_link_layers_are_kept_so_that_they_go_on(
 
     with pytest.raises(BlobNotFound, match="the cable"):
         await store.fetch(image.digest, Halting(image, fail), unpacks=True, is_kept=False)
-    shelf = FakeSource(image.blobs)
-    await store.fetch(image.digest, shelf, unpacks=True, is_kept=False)
-    assert (digest_of(FIRST), HALF) in shelf.asked
+    hosted = FakeSource(image.blobs)
+    await store.fetch(image.digest, hosted, unpacks=True, is_kept=False)
+    assert (digest_of(FIRST), HALF) in hosted.asked
     assert store.is_complete(image.digest)

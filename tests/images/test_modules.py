@@ -34,10 +34,10 @@ async def test_an_artifact_is_an_image_for_every_processor(tmp_path: Path, proce
             "layers": [_describe(WASM_LAYER, MODULE)],
         }
     ).encode()
-    shelf = FakeSource({digest_of(data): data for data in (MODULE, config, manifest)})
+    hosted = FakeSource({digest_of(data): data for data in (MODULE, config, manifest)})
     store = ImageStore(tmp_path, platform=Platform("linux", processor))
     await store.open()
-    await store.fetch(digest_of(manifest), shelf, reference="web:1")
+    await store.fetch(digest_of(manifest), hosted, reference="web:1")
     image = store.find(digest_of(manifest))
     assert (image.config.argv, str(image.config.platform)) == (("/module.wasm",), "wasip1/wasm")
     (folder,) = await store.unpack(image.digest)

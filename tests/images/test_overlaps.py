@@ -110,14 +110,14 @@ async def test_the_registry_gives_up_old_manifests_on_a_full_disk(tmp_path, monk
     store = await open_store(tmp_path)
     for digest, data in IMAGE.blobs.items():
         await store.ingest(digest, len(data), stream(data))
-    await store.shelf.put("web", IMAGE.digest, IMAGE.manifest, OCI_MANIFEST)
+    await store.hosted.put("web", IMAGE.digest, IMAGE.manifest, OCI_MANIFEST)
     full = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
     monkeypatch.setattr("swarmlet.images.hosted.write_atomically", full)
     monkeypatch.setattr("swarmlet.images.hosted.UNTAGGED_AGE", -60)
     monkeypatch.setattr("swarmlet.images.store.ORPHAN_AGE", -60)
-    await store.shelf.collect(())
+    await store.hosted.collect(())
     assert await store.sweep() > len(LAYER)
-    assert not (await open_store(tmp_path)).shelf.entries()
+    assert not (await open_store(tmp_path)).hosted.entries()
 
 
 async def test_the_registry_takes_blobs_whose_types_sound_like_manifests(tmp_path) -> None:
@@ -127,8 +127,8 @@ async def test_the_registry_takes_blobs_whose_types_sound_like_manifests(tmp_pat
         "config": describe(b"{}", "application/vnd.amazon.soci.index.v1+json"),
         "layers": [describe(b"{}", "application/vnd.cncf.openpolicyagent.manifest.layer.v1+json")],
     }
-    target = await store.shelf.put("web", "1", json.dumps(artifact).encode(), OCI_MANIFEST)
-    assert (await open_store(tmp_path)).shelf.blobs() == {target.digest, digest_of(b"{}")}
+    target = await store.hosted.put("web", "1", json.dumps(artifact).encode(), OCI_MANIFEST)
+    assert (await open_store(tmp_path)).hosted.blobs() == {target.digest, digest_of(b"{}")}
 
 
 async def test_a_piece_for_an_upload_that_was_just_cancelled_is_refused(tmp_path) -> None:

@@ -282,10 +282,10 @@ async def test_fetch_from_another_store_copies_only_what_is_missing(tmp_path: Pa
     assert image.digest == first.digest
     assert here.is_complete(first.digest)
     assert image.references == ()
-    shelf = FakeSource(second.blobs)
-    await here.fetch(second.digest, shelf)
+    hosted = FakeSource(second.blobs)
+    await here.fetch(second.digest, hosted)
     shared = digest_of(gzip.compress(base, mtime=0))
-    assert {digest for digest, _ in shelf.asked} == second.blobs.keys() - {shared}
+    assert {digest for digest, _ in hosted.asked} == second.blobs.keys() - {shared}
     upper, lower = await here.unpack(second.digest)
     assert (lower / "a").exists()
     assert (upper / "b").exists()
@@ -295,12 +295,12 @@ async def test_broken_transfer_goes_on_where_it_stopped(store: ImageStore) -> No
     layer = tar_of(("a", bytes(range(256)) * 40))
     image = make_image(layer, compress=False)
     digest = digest_of(layer)
-    shelf = FakeSource(image.blobs, breaks_after={digest: 5000})
+    hosted = FakeSource(image.blobs, breaks_after={digest: 5000})
     with pytest.raises(BlobNotFound, match="the cable"):
-        await store.fetch(image.digest, shelf)
+        await store.fetch(image.digest, hosted)
     assert not store.is_complete(image.digest)
-    await store.fetch(image.digest, shelf)
-    assert shelf.asked[-2:] == [(digest, 0), (digest, 5000)]
+    await store.fetch(image.digest, hosted)
+    assert hosted.asked[-2:] == [(digest, 0), (digest, 5000)]
     assert store.is_complete(image.digest)
 
 
@@ -331,10 +331,10 @@ async def test_blob_that_came_whole_but_got_no_name(
     digest = digest_of(layer)
     ingest = tmp_path / "images" / "ingest" / digest.removeprefix("sha256:")
     ingest.write_bytes(layer if kept == "whole" else bytes(len(layer)))
-    shelf = FakeSource(image.blobs)
-    await store.fetch(image.digest, shelf)
+    hosted = FakeSource(image.blobs)
+    await store.fetch(image.digest, hosted)
     assert store.is_complete(image.digest)
-    assert [at for asked, at in shelf.asked if asked == digest] == ([] if kept == "whole" else [0])
+    assert [at for asked, at in hosted.asked if asked == digest] == ([] if kept == "whole" else [0])
 
 
 @pytest.mark.parametrize("failure", [EOFError(), OSError(113, "no route"), trio.TooSlowError()])
@@ -362,11 +362,11 @@ async def test_wrong_bytes_are_thrown_away_and_another_source_is_asked(store: Im
 
 async def test_two_fetches_of_one_image_ask_once(store: ImageStore) -> None:
     image = make_image(tar_of(("a", b"1")))
-    shelf = FakeSource(image.blobs)
+    hosted = FakeSource(image.blobs)
     async with trio.open_nursery() as nursery:
         for _ in range(3):
-            nursery.start_soon(store.fetch, image.digest, shelf)
-    layers = [digest for digest, _ in shelf.asked if digest not in (image.digest, image.id)]
+            nursery.start_soon(store.fetch, image.digest, hosted)
+    layers = [digest for digest, _ in hosted.asked if digest not in (image.digest, image.id)]
     assert len(layers) == 1
     assert len(store.images()) == 1
 
@@ -527,9 +527,9 @@ async def test_shared_layers_stay_for_the_other_image(store: ImageStore) -> None
 async def test_blobs_of_a_broken_fetch_wait_an_hour(store: ImageStore, tmp_path: Path) -> None:
     layer = tar_of(("a", bytes(range(256)) * 40))
     image = make_image(layer, compress=False)
-    shelf = FakeSource(image.blobs, breaks_after={digest_of(layer): 5000})
+    hosted = FakeSource(image.blobs, breaks_after={digest_of(layer): 5000})
     with pytest.raises(BlobNotFound):
-        await store.fetch(image.digest, shelf)
+        await store.fetch(image.digest, hosted)
     assert (await store.collect(())).freed_bytes == 0
     assert store.has(image.id)
     for file in blob_files(tmp_path):

@@ -14,7 +14,7 @@ from swarmlet.images.store import ImageStore
 from tests.images.fakesource import FakeSource
 from tests.images.making import digest_of, make_image, tar_of
 
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
 async def test_a_block_is_written_while_the_next_one_comes(
@@ -27,7 +27,7 @@ async def test_a_block_is_written_while_the_next_one_comes(
     plain_write = BlobWriter.write
 
     def write(writer: BlobWriter, data: bytes) -> None:
-        assert is_next_asked_for.wait(PATIENCE), "the source waits for the disk"
+        assert is_next_asked_for.wait(TIMEOUT), "the source waits for the disk"
         plain_write(writer, data)
 
     async def chunks() -> AsyncIterator[bytes]:

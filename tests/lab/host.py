@@ -20,7 +20,7 @@ import trio
 from tests.lab import kernel
 from tests.lab.network import MARK, LabError, Network, address, execute, hold, let_go, read_line
 from tests.lab.remains import look
-from tests.lab.waiting import LOOK_EVERY, PATIENCE, eventually
+from tests.lab.waiting import LOOK_EVERY, TIMEOUT, eventually
 
 FIRST = Path(__file__).with_name("first.py")
 #: Ports of the daemon: the one TCP and UDP port of the cluster, and the VXLANs'.
@@ -366,7 +366,7 @@ class Host:
                 *(command or self.daemon_argv(*extra)), env=env, stdout=log, stderr=log
             )
 
-    async def wait_ready(self, *, within: float = PATIENCE, every: float = LOOK_EVERY) -> None:
+    async def wait_ready(self, *, within: float = TIMEOUT, every: float = LOOK_EVERY) -> None:
         """Until the API answers; a daemon that ended instead is an error with its last words."""
         daemon = self._daemon()
 

@@ -15,7 +15,7 @@ LOOK_EVERY = 0.1
 PAUSE_MAX = 0.5
 #: Seconds after which it does not come any more. Machines that test have more to do: a program that
 #: starts in one has taken twenty.
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 @overload
@@ -38,7 +38,7 @@ async def eventually[T](
     look: Callable[[], object],
     *,
     until: Callable[[T], object] = bool,
-    within: float = PATIENCE,
+    within: float = TIMEOUT,
     every: float | None = None,
 ) -> object:
     """Return the first value of *look* for which *until* holds.

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from swarmlet.manager import dispatcher, leadership
-from swarmlet.manager.debounce import LULL, PASSES_FREE, WAIT_MAX, Debounce
+from swarmlet.manager.debounce import PASSES_FREE, QUIET_PERIOD, WAIT_MAX, Debounce
 from swarmlet.util.waiting import Notifier
 from tests.manager.test_dispatcher import WORKER, leading
 from tests.manager.world import World
@@ -43,7 +43,7 @@ async def test_a_flood_is_taken_in_a_few_passes_and_none_waits_long(autojump_clo
 
 async def test_the_wait_ends_with_the_flood(autojump_clock):
     waits = await waits_of_passes(PASSES_FREE, every=0.05, work=0.03)
-    assert waits == [0] * (PASSES_FREE - 1) + [LULL]
+    assert waits == [0] * (PASSES_FREE - 1) + [QUIET_PERIOD]
 
 
 @pytest.mark.parametrize(("every", "work"), [(0.2, 0.03), (0.02, 0.001)])

@@ -12,8 +12,8 @@ from swarmlet.cluster.state import Applied, ClusterState, Draft, apply
 from swarmlet.manager.clustersteps import Step
 from swarmlet.manager.gossipkeys import (
     KEYS_MAX,
-    PATIENCE,
-    PATIENCE_REVOKED,
+    TIMEOUT,
+    TIMEOUT_REVOKED,
     first_key,
     next_step,
     revoked,
@@ -100,7 +100,7 @@ def test_a_key_is_handed_out_before_anybody_seals_with_it(log: Log) -> None:
     log.now = LIFE
     assert "handed out" in log.step().did
     assert (log.epochs, log.cluster.gossip_epoch) == ([1, 2], 1)
-    assert log.step() == Step(wake_at=LIFE + PATIENCE)
+    assert log.step() == Step(wake_at=LIFE + TIMEOUT)
     log.acknowledge_all()
     assert "switched" in log.step().did
     assert (log.epochs, log.cluster.gossip_epoch) == ([1, 2], 2)
@@ -121,9 +121,9 @@ def test_a_ready_node_that_does_not_answer_is_waited_for_so_long_and_no_longer(l
     log.step()
     log.acknowledge(NodeId("a"))
     log.acknowledge(NodeId("b"))
-    log.now = LIFE + PATIENCE - 1
+    log.now = LIFE + TIMEOUT - 1
     assert log.step().cluster is None
-    log.now = LIFE + PATIENCE
+    log.now = LIFE + TIMEOUT
     assert "switched" in log.step().did
 
 
@@ -163,7 +163,7 @@ def test_while_a_removed_node_knows_the_keys_nobody_is_waited_for_long(log: Log)
     log.put(revoked(log.cluster, 0.0, log.new_key))
     for did in ("switched", "retired"):
         assert log.step().cluster is None
-        log.now += PATIENCE_REVOKED
+        log.now += TIMEOUT_REVOKED
         assert did in log.step().did
     assert log.epochs == [2]
 

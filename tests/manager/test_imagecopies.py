@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 from swarmlet.cluster.state import SCHEMA, ClusterState, Rows
-from swarmlet.manager.imagecopies import find_keepers, find_tag_keepers
+from swarmlet.manager.imagecopies import find_holders, find_tag_holders
 from swarmlet.model import (
     Availability,
     Cluster,
@@ -46,19 +46,19 @@ def test_copies_go_to_nodes_that_can_run_them_and_stay() -> None:
     drained = dataclasses.replace(node("drained"), spec=spec)
     nodes = [node("h1"), node("arm", "aarch64"), away, drained, node("h2"), node("h3")]
     held = {"sha256:a": frozenset({NodeId("h1")})}
-    (keeper,) = find_keepers(state_of(*nodes), IMAGES, held)
+    (keeper,) = find_holders(state_of(*nodes), IMAGES, held)
     assert keeper in ("h2", "h3")
-    assert find_keepers(state_of(*nodes[::-1]), IMAGES, held) == {keeper: ["sha256:a"]}
-    assert len(find_keepers(state_of(*nodes, copies=5), IMAGES, held)) == 2
+    assert find_holders(state_of(*nodes[::-1]), IMAGES, held) == {keeper: ["sha256:a"]}
+    assert len(find_holders(state_of(*nodes, copies=5), IMAGES, held)) == 2
 
 
 def test_nothing_is_asked_for_that_is_there_or_nowhere() -> None:
     nodes = [node("h1"), node("h2"), node("h3")]
     both = {"sha256:a": frozenset({NodeId("h1"), NodeId("h2")})}
-    assert find_keepers(state_of(*nodes), IMAGES, both) == {}
-    assert find_keepers(state_of(*nodes), IMAGES, {}) == {}
+    assert find_holders(state_of(*nodes), IMAGES, both) == {}
+    assert find_holders(state_of(*nodes), IMAGES, {}) == {}
     one = {"sha256:a": frozenset({NodeId("h1")})}
-    assert find_keepers(state_of(*nodes, copies=1), IMAGES, one) == {}
+    assert find_holders(state_of(*nodes, copies=1), IMAGES, one) == {}
 
 
 def test_a_pushed_tag_is_kept_by_two_registries() -> None:
@@ -70,7 +70,7 @@ def test_a_pushed_tag_is_kept_by_two_registries() -> None:
     def keepers(*nodes: Node, holding: str = "h1", having: str = "h1") -> set[NodeId]:
         holders = {"sha256:a": frozenset(map(NodeId, holding.split()))}
         pushed = {NodeId(id_): frozenset({"sha256:a"}) for id_ in having.split()}
-        return set(find_tag_keepers(state_of(*nodes), holders, pushed))
+        return set(find_tag_holders(state_of(*nodes), holders, pushed))
 
     assert keepers(h1, old, drained, arm) == {"arm"}
     assert keepers(h1, old, drained) == {"drained"}
@@ -82,7 +82,7 @@ def test_a_pushed_tag_is_kept_by_two_registries() -> None:
 def test_a_few_nodes_get_even_shares() -> None:
     nodes = [node(f"h{number}") for number in range(1, 6)]
     images = {f"sha256:{number}": "web" for number in range(400)}
-    found = find_keepers(state_of(*nodes), images, dict.fromkeys(images, frozenset({nodes[0].id})))
+    found = find_holders(state_of(*nodes), images, dict.fromkeys(images, frozenset({nodes[0].id})))
     assert [70 < len(share) < 130 for share in found.values()] == [True] * 4
 
 
@@ -95,6 +95,6 @@ def test_each_part_of_an_image_has_copies_of_its_own() -> None:
     )
     state, held = state_of(*nodes), {"sha256:a": frozenset({x1.id, a1.id})}
     lacks = {a1.id: {"sha256:a": ("amd64",)}}
-    assert find_keepers(state, IMAGES, held, lacks).keys() == {x2.id}
+    assert find_holders(state, IMAGES, held, lacks).keys() == {x2.id}
     lacks[x1.id] = {"sha256:a": ("arm",)}
-    assert find_keepers(state, IMAGES, held, lacks).keys() == {x2.id, a2.id}
+    assert find_holders(state, IMAGES, held, lacks).keys() == {x2.id, a2.id}

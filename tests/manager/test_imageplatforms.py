@@ -13,7 +13,7 @@ import trio
 
 from swarmlet.cluster.session import HostView
 from swarmlet.manager.hostconflicts import usable_host
-from swarmlet.manager.imageplatforms import AGAIN, PATIENCE, LookUp, Survey
+from swarmlet.manager.imageplatforms import AGAIN, TIMEOUT, LookUp, Survey
 from swarmlet.model import NodeId, Placement, ServiceId
 from swarmlet.network import host
 from swarmlet.util.boundary import UNMARKED
@@ -168,7 +168,7 @@ async def test_tasks_are_placed_without_an_answer_and_later_ones_ask_again(
 
     async with surveyed(world, look_up) as survey:
         web = world.add_service(service_spec(image=f"web@{A}"))
-        await ask(world, survey, PATIENCE + 1)
+        await ask(world, survey, TIMEOUT + 1)
         world.tick(5)
         assert sorted(world.nodes_of(web)) == ["n1", "n2", "n3"]
         is_mended = True

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from swarmlet.cluster.state import SCHEMA, ClusterState
 from swarmlet.identity import CertificateAuthority, Role, TrustBundle
 from swarmlet.identity.certificates import digest_of
-from swarmlet.identity.rotation import GRACE, PATIENCE, PATIENCE_OF_NEW_LEADER, RotationRefused
+from swarmlet.identity.rotation import GRACE, TIMEOUT, TIMEOUT_OF_NEW_LEADER, RotationRefused
 from swarmlet.identity.trust import pem_of
 from swarmlet.manager.clustersteps import Step
 from swarmlet.manager.leadership import RESYNC
@@ -145,9 +145,9 @@ def test_it_is_done_when_all_ready_nodes_have_moved_and_the_old_root_stays_for_t
 
 def test_a_compromised_root_is_gone_whoever_is_away(record: Record) -> None:
     record.put(begun(record.cluster, SECOND, now=NOW, compromised=True))
-    record.now += PATIENCE
+    record.now += TIMEOUT
     record.step()
-    record.now += PATIENCE
+    record.now += TIMEOUT
     record.step()
     assert trust_of(record.cluster).digests() == {SECOND.digest}
     assert roots_of_node(record.view, record.cluster, record.nodes[A])[1] == NOT_TRUSTED
@@ -168,7 +168,7 @@ async def test_a_time_without_a_leader_shuts_no_node_out(
     for _ in range(steps):
         record.step()
     world = World(2)
-    world.now = NOW + 3 * PATIENCE
+    world.now = NOW + 3 * TIMEOUT
     world.write(dataclasses.replace(record.cluster, id=ClusterId("c1"), level=SCHEMA))
     leadership = lead(world)
 
@@ -181,7 +181,7 @@ async def test_a_time_without_a_leader_shuts_no_node_out(
     before = phase()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(leadership.run_roles)
-        await trio.sleep(PATIENCE_OF_NEW_LEADER - 1)
+        await trio.sleep(TIMEOUT_OF_NEW_LEADER - 1)
         assert phase() == before
         await trio.sleep(RESYNC + 2)
         assert phase() != before, "nodes that never move are not waited for without end"

@@ -12,7 +12,7 @@ from swarmlet.manager import orchestrator, scheduler
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import at_once, straight
-from swarmlet.manager.imagecopies import find_keepers
+from swarmlet.manager.imagecopies import find_holders
 from swarmlet.model import (
     Global,
     GlobalJob,
@@ -140,7 +140,7 @@ def test_an_image_that_needs_a_copy_costs_no_look_at_each_node() -> None:
     def calls(count: int) -> int:
         state = World(count).state
         holders = {f"sha256:{node}": frozenset({node}) for node in state.nodes}
-        return calls_of(find_keepers, state, dict.fromkeys(holders, "name"), holders)
+        return calls_of(find_holders, state, dict.fromkeys(holders, "name"), holders)
 
     assert calls(100) < 12 * calls(10)
 

@@ -111,9 +111,9 @@ async def test_requests_are_remembered_up_to_a_number_and_for_a_time() -> None:
     assert len(leadership.store.state.rows(Table.REQUEST)) == REQUESTS_MAX + 1 - FORGOTTEN_MAX
 
 
-@pytest.mark.parametrize("patience", [1, 60], ids=["cancelled", "timed out"])
+@pytest.mark.parametrize("time_limit", [1, 60], ids=["cancelled", "timed out"])
 async def test_nothing_is_given_out_twice_while_the_log_stalls(
-    autojump_clock: object, patience: float
+    autojump_clock: object, time_limit: float
 ) -> None:
     leadership = lead(World(1))
     store = leadership.store
@@ -135,7 +135,7 @@ async def test_nothing_is_given_out_twice_while_the_log_stalls(
     store.attach(StalledLog(store))
     is_stalled = True
     for id_ in "ab":
-        with trio.move_on_after(patience), suppress(Unclear):
+        with trio.move_on_after(time_limit), suppress(Unclear):
             await Writer(leadership).write(partial(take_next, id_))
     is_stalled = False
     await Writer(leadership).write(partial(take_next, "c"))

@@ -181,9 +181,9 @@ async def test_ports_share_spare_connections_and_each_keeps_its_own(
                 for _ in range(3)
             ]
             assert [await client.receive_some() for client in served] == [b"hello"] * 2
-            with trio.move_on_after(0.2) as patience:
+            with trio.move_on_after(0.2) as time_limit:
                 await waiting.receive_some()
-            assert patience.cancelled_caught
+            assert time_limit.cancelled_caught
             await clients[0].aclose()
             assert await waiting.receive_some() == b"hello"
 

@@ -42,7 +42,7 @@ from overlay.topology import (
 from tests.seeds import in_turns
 
 #: Seconds in which anything that the kernel does between namespaces has long been done.
-PATIENCE = 60.0
+TIMEOUT = 60.0
 UNDERLAY = IPv4Network("10.66.0.0/24")
 OUTSIDE = IPv4Network("192.168.77.0/24")
 INGRESS = Network(
@@ -79,7 +79,7 @@ def settle(*namespaces: Path) -> None:
 
     For what is sent only once, with no ARP before it that would be tried again.
     """
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + TIMEOUT
     for path in namespaces:
         while late := lagging(json.loads(run_in(path, "ip", "-j", "link"))):
             assert time.monotonic() < until, f"{path}: {late}"
@@ -341,7 +341,7 @@ async def answering(namespace: Path, name: str, port: int) -> AsyncIterator[None
             nursery.cancel_scope.cancel()
 
 
-async def ask_tcp(namespace: Path, address: object, port: int, seconds: float = PATIENCE) -> str:
+async def ask_tcp(namespace: Path, address: object, port: int, seconds: float = TIMEOUT) -> str:
     """Return what the server at *address* says.
 
     Raises:
@@ -354,7 +354,7 @@ async def ask_tcp(namespace: Path, address: object, port: int, seconds: float = 
             return (await client.recv(1000)).decode()
 
 
-async def ask_udp(namespace: Path, address: object, port: int, seconds: float = PATIENCE) -> str:
+async def ask_udp(namespace: Path, address: object, port: int, seconds: float = TIMEOUT) -> str:
     with trio.fail_after(seconds):
         client = trio.socket.from_stdlib_socket(socket_in(namespace, socket.SOCK_DGRAM))
         with client:

@@ -18,7 +18,7 @@ from overlay.topology import GatewayPort, Protocol, PublishedPort, Sandbox, Sand
 from tests.overlay.lab import (
     INGRESS,
     OUTSIDE,
-    PATIENCE,
+    TIMEOUT,
     Lab,
     laboratory,
     mac_of,
@@ -108,7 +108,7 @@ async def test_nobody_opens_a_flow_whose_answers_go_to_another_network(lab: Lab)
 async def test_nor_by_ipv6(lab: Lab) -> None:
     with socket_in(lab.hosts[0].namespace, socket.SOCK_DGRAM, family=socket.AF_INET6) as host:
         host.bind(("::", PORT))
-        host.settimeout(PATIENCE)
+        host.settimeout(TIMEOUT)
         for sender, data in (("x", b"forged"), ("a", b"as it should")):
             # What waits for the neighbour's address could be overtaken.
             run_in(lab.hosts[0].sandbox(sender), "busybox", "ping", "-c1", str(GATEWAY_6[1]))

@@ -15,7 +15,7 @@ from overlay.conntrack import end_flows
 from overlay.netns import run_in_netns
 from overlay.rtnetlink import NETFILTER, NetlinkSocket
 from overlay.staleflows import Flow
-from tests.overlay.lab import PATIENCE, laboratory, run_in, socket_in
+from tests.overlay.lab import TIMEOUT, laboratory, run_in, socket_in
 
 pytestmark = pytest.mark.level4
 
@@ -56,7 +56,7 @@ class Place:
     def _socket(self, port: int) -> socket.socket:
         made = self._stack.enter_context(socket_in(self._namespace, socket.SOCK_STREAM))
         made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        made.settimeout(PATIENCE)
+        made.settimeout(TIMEOUT)
         made.bind(("", port))
         return made
 

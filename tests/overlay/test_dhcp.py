@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from overlay import netns
-from tests.overlay.lab import PATIENCE, laboratory, reconciling, settle, socket_in
+from tests.overlay.lab import TIMEOUT, laboratory, reconciling, settle, socket_in
 from tests.overlay.test_local import at_home
 
 pytestmark = pytest.mark.level4
@@ -33,7 +33,7 @@ async def test_answers_of_a_container_do_not_reach_the_host(tmp_path: Path, link
             lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL)),
         )
         with client, socket_in(host.sandbox("a"), socket.SOCK_DGRAM) as server:
-            client.settimeout(PATIENCE)
+            client.settimeout(TIMEOUT)
             server.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
             for address in "255.255.255.255", str(networks[0].host_address):
                 server.sendto(b"an offer", (address, 68))

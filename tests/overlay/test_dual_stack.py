@@ -18,7 +18,7 @@ from overlay.resources import InterfaceAddress, Route
 from overlay.topology import IPAddress, Network, NetworkId, Topology, VirtualIp
 from tests.overlay.lab import (
     INGRESS,
-    PATIENCE,
+    TIMEOUT,
     Host,
     Lab,
     Task,
@@ -98,7 +98,7 @@ async def answering(namespace: Path) -> AsyncIterator[None]:
 
 async def ask(namespace: Path, address: object, kind: socket.SocketKind) -> str:
     """Return what the server says. Raises OSError."""
-    with trio.fail_after(PATIENCE), socket_in(namespace, kind) as client:
+    with trio.fail_after(TIMEOUT), socket_in(namespace, kind) as client:
         await client.connect((str(address), PORT))
         if kind == socket.SOCK_DGRAM:
             await client.send(b"?")
@@ -239,7 +239,7 @@ async def test_a_group_of_ipv6_is_on_the_network_for_multicast(tmp_path: Path) -
                     settle(*host.namespaces)
                 assert await host.reconciler.heal() == 0
             one, two = lab.hosts[0].sandbox("one"), lab.hosts[1].sandbox("two")
-            with socket_in(one) as speaker, socket_in(two) as member, trio.fail_after(PATIENCE):
+            with socket_in(one) as speaker, socket_in(two) as member, trio.fail_after(TIMEOUT):
                 await member.bind(("::", PORT))
                 anywhere = IPv6Address(group).packed + bytes(4)
                 member.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, anywhere)

@@ -16,7 +16,7 @@ from overlay.netlink import Table
 from overlay.rtnetlink import NetlinkSocket
 from overlay.topology import Name, SandboxId
 from tests.faults import KINDS, Faults, heeding
-from tests.overlay.lab import PATIENCE, Host, Lab, Task, laboratory, reconciling, topology_of
+from tests.overlay.lab import TIMEOUT, Host, Lab, Task, laboratory, reconciling, topology_of
 from tests.overlay.shop import SHOP
 from tests.overlay.test_resolver import ask
 from tests.seeds import some_of
@@ -58,7 +58,7 @@ async def test_each_step_fails_once(host: tuple[Lab, Host]) -> None:
 
     async def story() -> None:
         await have(NEIGHBOUR, VICTIM)
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             await resolver.wait_serving([SandboxId(VICTIM.name)])
         assert await knows_itself(here, VICTIM)
         await have(NEIGHBOUR)
@@ -133,11 +133,11 @@ async def test_nobody_waits_for_a_sandbox_that_cannot_have_its_network(
             victim, *rest = topology.sandboxes
             odd = replace(victim.attachments[0], settings=(("ipv4/conf", "rp_filter", "9" * 20),))
             topology = replace(topology, sandboxes=(replace(victim, attachments=(odd,)), *rest))
-            with trio.fail_after(PATIENCE), pytest.raises(NotConverged) as caught:
+            with trio.fail_after(TIMEOUT), pytest.raises(NotConverged) as caught:
                 await here.reconciler.converge(topology)
             assert caught.value.namespaces == {VICTIM.name}
         resolver.update(views(topology_of(lab, here, [NEIGHBOUR, LATER])))  # the first is not there
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             await resolver.wait_looked()
         assert resolver.statistics().sandboxes == 1
         nursery.cancel_scope.cancel()

@@ -23,7 +23,7 @@ from overlay.rulesets import common_chains, host_ruleset
 from overlay.tables import Chain
 from overlay.topology import IPAddress, Protocol, PublishedPort
 from tests.overlay.clusters import INGRESS, SUBNETS, address_on, cluster, crowd
-from tests.overlay.lab import PATIENCE, run_in, socket_in
+from tests.overlay.lab import TIMEOUT, run_in, socket_in
 
 pytestmark = pytest.mark.level4
 
@@ -124,7 +124,7 @@ def test_each_of_many_backends_gets_its_share(space: Path) -> None:
             # It stays open, so that the next has another port.
             client = opened.enter_context(socket_in(space, socket.SOCK_DGRAM))
             client.sendto(b"?", (str(VIP), PORT))
-            (asked,), _, _ = select.select(servers, [], [], PATIENCE)
+            (asked,), _, _ = select.select(servers, [], [], TIMEOUT)
             asked.recv(1)
             got[asked.getsockname()[0]] += 1
     assert got == shares

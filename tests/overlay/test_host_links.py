@@ -18,7 +18,7 @@ from overlay.reconciler import NOTICE_SECONDS
 from overlay.resources import HOST
 from overlay.rtnetlink import ROUTE, attributes, string
 from tests.lab import eventually
-from tests.overlay.lab import OUTSIDE, PATIENCE, Lab, laboratory, reconciling, run_in, socket_in
+from tests.overlay.lab import OUTSIDE, TIMEOUT, Lab, laboratory, reconciling, run_in, socket_in
 from tests.overlay.test_antispoofing import send_as, way_out
 from tests.overlay.test_isolation import Listener
 from tests.overlay.test_local import SHED, YARD, box, topology
@@ -82,7 +82,7 @@ async def test_the_host_and_the_members_hear_each_others_multicast(lab):
     for (speaker, source), (hearer, own) in places, places[::-1]:
         with socket_in(hearer, socket.SOCK_DGRAM) as ear, socket_in(speaker, ear.type) as mouth:
             ear.bind(("", PORT))
-            ear.settimeout(PATIENCE)
+            ear.settimeout(TIMEOUT)
             ear.setsockopt(0, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(GROUP) + own.packed)
             mouth.setsockopt(0, socket.IP_MULTICAST_IF, source.packed)
             mouth.sendto(b"here", (GROUP, PORT))

@@ -25,7 +25,7 @@ from tests.overlay.clusters import FEW, topologies
 from tests.overlay.lab import (
     INGRESS,
     OUTSIDE,
-    PATIENCE,
+    TIMEOUT,
     Lab,
     Task,
     ask_tcp,
@@ -61,7 +61,7 @@ class Listener:
         self._sock.close()
 
     async def first(self) -> bytes:
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             return (await self._sock.recvfrom(2000))[0]
 
 
@@ -299,7 +299,7 @@ async def test_neither_arp_nor_broadcasts_cross_the_underlay(cluster: Lab) -> No
     )
     with sniffer:
         sniffer.bind(("eth0", 3))
-        sniffer.settimeout(PATIENCE)
+        sniffer.settimeout(TIMEOUT)
         with socket_in(place(cluster, WEB[0]), socket.SOCK_DGRAM) as sock:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
             sock.sendto(b"to everybody", ("10.1.0.255", PORT))
@@ -445,7 +445,7 @@ async def transfer(client: Path, server: Path, address: str, port: int) -> tuple
     size = 1 << 20
     listener = trio.socket.from_stdlib_socket(socket_in(server, socket.SOCK_STREAM))
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    with listener, trio.fail_after(PATIENCE):
+    with listener, trio.fail_after(TIMEOUT):
         await listener.bind(("", 80))
         listener.listen()
         sock = trio.socket.from_stdlib_socket(socket_in(client, socket.SOCK_STREAM))

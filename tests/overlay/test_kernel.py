@@ -19,7 +19,7 @@ from tests.lab import eventually
 from tests.overlay.lab import (
     INGRESS,
     OUTSIDE,
-    PATIENCE,
+    TIMEOUT,
     Host,
     Lab,
     Task,
@@ -204,7 +204,7 @@ async def test_who_sent_to_a_virtual_ip_before_it_was_there_is_served(cluster: L
         await client.sendto(b"?", (str(VIP), 80))
         await host.reconciler.converge(wanted(cluster, host))
         await client.sendto(b"?", (str(VIP), 80))
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             assert (await client.recv(100)).startswith(b"web")
 
 
@@ -260,7 +260,7 @@ async def test_a_port_without_backends_lets_answers_to_the_host_itself_pass(clus
     async with answering(host.namespace, "near", 81), answering(cluster.client, "far", 81):
         for name, address in ("near", "127.0.0.1"), ("far", str(OUTSIDE[100])):
             sock = trio.socket.from_stdlib_socket(socket_in(host.namespace, kind))
-            with sock, trio.fail_after(PATIENCE):
+            with sock, trio.fail_after(TIMEOUT):
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 await sock.bind(("0.0.0.0", 8080))
                 await sock.connect((address, 81))
@@ -333,7 +333,7 @@ async def test_a_connection_outlives_the_draining_of_its_backend_but_not_its_end
     only = [WEB[1]]
     await host.reconciler.converge(serving(cluster, host, only))
     listener = trio.socket.from_stdlib_socket(socket_in(place(cluster, WEB[1]), socket.SOCK_STREAM))
-    with listener, trio.fail_after(PATIENCE):
+    with listener, trio.fail_after(TIMEOUT):
         await listener.bind(("", 7000))
         listener.listen()
         sock = trio.socket.from_stdlib_socket(socket_in(client, socket.SOCK_STREAM))
@@ -405,7 +405,7 @@ async def conversation(
         await sock.connect((str(address), port))
 
         async def ask() -> str:
-            with trio.fail_after(PATIENCE):
+            with trio.fail_after(TIMEOUT):
                 await sock.send(b"?")
                 return (await sock.recv(1000)).decode().split()[0]
 

@@ -12,7 +12,7 @@ from overlay.topology import Protocol, PublishedPort
 from tests.overlay.lab import (
     INGRESS,
     OUTSIDE,
-    PATIENCE,
+    TIMEOUT,
     Host,
     Task,
     answering,
@@ -72,7 +72,7 @@ async def test_a_node_s_large_datagrams_arrive_and_stall_no_connection(tmp_path:
             assert await entry.reconciler.heal() == 0
             client = trio.socket.from_stdlib_socket(socket_in(sender.namespace, socket.SOCK_DGRAM))
             async with answering(inside, task.name, 80):
-                with client, trio.fail_after(PATIENCE):
+                with client, trio.fail_after(TIMEOUT):
                     await client.connect((str(entry.address), PORT))
                     if not clears_df:  # the first is lost
                         await client.send(bytes(1460))
@@ -86,7 +86,7 @@ async def test_a_node_s_large_datagrams_arrive_and_stall_no_connection(tmp_path:
             # As a router may narrow it, on any kernel.
             run_in(sender.namespace, *f"ip route add {entry.address} dev eth0 mtu 1280".split())
             server = trio.socket.from_stdlib_socket(socket_in(inside, socket.SOCK_STREAM))
-            with server, trio.fail_after(PATIENCE):
+            with server, trio.fail_after(TIMEOUT):
                 await server.bind(("0.0.0.0", tcp.target_port))
                 server.listen()
                 await upload(lab.client, OUTSIDE[2], server)

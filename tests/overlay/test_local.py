@@ -31,7 +31,7 @@ from overlay.topology import (
 )
 from tests.overlay.lab import (
     OUTSIDE,
-    PATIENCE,
+    TIMEOUT,
     UNDERLAY,
     Lab,
     answering,
@@ -189,7 +189,7 @@ async def test_datagrams_follow_a_port_to_the_box_that_has_it_next(tmp_path: Pat
         ports = tuple(replace(port, sandbox=SandboxId("b")) for port in first.host_ports)
         sender = trio.socket.from_stdlib_socket(socket_in(lab.client, socket.SOCK_DGRAM))
         async with reconciling(host):
-            with sender, trio.fail_after(PATIENCE):
+            with sender, trio.fail_after(TIMEOUT):
                 for name, wanted in (("a", first), ("b", replace(first, host_ports=ports))):
                     await host.reconciler.converge(wanted)
                     async with answering(host.sandbox(name), name, 80):
@@ -218,7 +218,7 @@ async def test_datagrams_to_a_closed_port_do_not_reach_who_has_the_address_next(
                     await host.reconciler.converge(wanted)
             with socket_in(host.sandbox(name), DATAGRAMS) as server:
                 server.bind(("", target))
-                server.settimeout(PATIENCE)
+                server.settimeout(TIMEOUT)
                 sender.sendto(b"steady", (str(OUTSIDE[1]), 8080))
                 later.sendto(b"new", (str(OUTSIDE[1]), port))
                 assert server.recv(9) == (b"steady" if port == 8080 else b"new")
@@ -238,7 +238,7 @@ async def test_a_steady_sender_arrives_once_its_port_is_published(
             closed = replace(wanted, listeners=frozenset({Listener(protocol=UDP, port=8080)}))
         sender = trio.socket.from_stdlib_socket(socket_in(lab.client, socket.SOCK_DGRAM))
         async with reconciling(host):
-            with sender, trio.fail_after(PATIENCE):
+            with sender, trio.fail_after(TIMEOUT):
                 await sender.bind(("", 5060))
                 await host.reconciler.converge(closed)
                 if before == "a box that sent from it":
@@ -268,7 +268,7 @@ async def test_a_client_of_the_host_may_draw_the_port_of_a_stopped_proxy(tmp_pat
         with socket_6(host.namespace) as client, socket_6(host.namespace) as server:
             client.bind(("::1", redirect.to))
             server.bind(("::1", 53))
-            client.settimeout(PATIENCE)
+            client.settimeout(TIMEOUT)
             with socket_6(host.namespace) as stranger:
                 stranger.sendto(b"unasked", client.getsockname())
             client.sendto(b"?", server.getsockname())
@@ -287,7 +287,7 @@ async def test_a_steady_sender_of_ipv6_follows_its_port_to_another_socket(tmp_pa
                 for _ in range(2):
                     with socket_6(host.namespace) as door:
                         door.bind(("::", 0))
-                        door.settimeout(PATIENCE)
+                        door.settimeout(TIMEOUT)
                         redirect = Redirect(protocol=UDP, port=8080, to=door.getsockname()[1])
                         wanted = replace(at_home(lab, "a"), redirects=(redirect,))
                         await host.reconciler.converge(wanted)
@@ -308,7 +308,7 @@ async def test_a_program_keeps_its_port_at_an_address_of_ipv6(tmp_path: Path) ->
             await host.reconciler.converge(wanted)
             with socket_6(host.namespace) as program:
                 program.bind(("::1", 8080))
-                program.settimeout(PATIENCE)
+                program.settimeout(TIMEOUT)
                 program.sendto(b"?", ("::1", 8080))
                 assert program.recv(1) == b"?"
 
@@ -328,7 +328,7 @@ async def test_a_port_at_the_loopback_address_is_closed_to_neighbours(tmp_path: 
             server = socket_in(host.sandbox("a"), DATAGRAMS)
             with server, socket_in(lab.client, DATAGRAMS) as client:
                 server.bind(("", 80))
-                server.settimeout(PATIENCE)
+                server.settimeout(TIMEOUT)
                 client.sendto(b"private", ("127.0.0.1", 8080))
                 client.sendto(b"public", (str(OUTSIDE[1]), 8081))
                 assert server.recv(100) == b"public"
@@ -345,7 +345,7 @@ async def test_boxes_find_each_other_by_multicast_and_broadcast(tmp_path: Path, 
         hears, says = (socket_in(host.sandbox(name), socket.SOCK_DGRAM) for name in "ab")
         with hears, says:
             hears.bind(("", 9000))
-            hears.settimeout(PATIENCE)
+            hears.settimeout(TIMEOUT)
             member = socket.inet_aton("239.1.2.3") + bytes(4)
             hears.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, member)
             says.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)

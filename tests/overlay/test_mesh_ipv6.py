@@ -20,7 +20,7 @@ from overlay.topology import IPAddress, Protocol, PublishedPort, Redirect, Topol
 from tests.lab import eventually
 from tests.overlay.lab import (
     INGRESS,
-    PATIENCE,
+    TIMEOUT,
     Host,
     Lab,
     Task,
@@ -123,7 +123,7 @@ class Mesh:
         self, server: SocketType, entry: IPv6Address, at: Path | None = None
     ) -> tuple[SocketType, SocketType]:
         client = await self.bound(at or self.lab.client, socket.SOCK_STREAM)
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             await client.connect((str(entry), PORT))
             return client, self.stack.enter_context((await server.accept())[0])
 
@@ -141,7 +141,7 @@ async def mesh(tmp_path: Path) -> AsyncIterator[Mesh]:
             yield made
 
 
-async def heard(sock: SocketType, within: float = PATIENCE) -> tuple[bytes, tuple[str, int]] | None:
+async def heard(sock: SocketType, within: float = TIMEOUT) -> tuple[bytes, tuple[str, int]] | None:
     with trio.move_on_after(within):
         data, sender = await sock.recvfrom(9000)
         return data, sender[:2]
@@ -233,7 +233,7 @@ async def test_large_packets_pass_a_narrow_path(mesh: Mesh, size: int) -> None:
         assert pair[0].getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= 1450 - 60
         for sender, receiver in pair, pair[::-1]:
             left = await sender.send(data)
-            with trio.fail_after(PATIENCE):
+            with trio.fail_after(TIMEOUT):
                 while left:
                     left -= len(await receiver.recv(size))
 

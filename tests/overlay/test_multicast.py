@@ -19,7 +19,7 @@ from overlay.staleflows import survivors
 from overlay.topology import GatewayPort, Network, NetworkId, Sandbox, SandboxId
 from tests.overlay.lab import (
     INGRESS,
-    PATIENCE,
+    TIMEOUT,
     Task,
     answering,
     ask_tcp,
@@ -77,7 +77,7 @@ async def heard(network: Network, directory: Path) -> set[tuple[str, str]]:
                 speaker.sendto(address.encode(), (address, PORT))
             for task, member in zip(tasks[1:], members, strict=True):
                 ear = trio.socket.from_stdlib_socket(member)
-                with trio.move_on_after(PATIENCE if network.multicast else 0.2):
+                with trio.move_on_after(TIMEOUT if network.multicast else 0.2):
                     for _ in MANY:
                         found.add((task.name, (await ear.recv(100)).decode()))
             assert [await host.reconciler.heal() for host in lab.hosts] == [0, 0, 0]
@@ -156,7 +156,7 @@ async def test_on_the_default_bridge_each_member_hears_once_and_nobody_else(tmp_
         async def hear(name: str, count: int) -> list[str]:
             """What has come when *count* have, and a moment later."""
             found: list[str] = []
-            with trio.move_on_after(PATIENCE) as scope:
+            with trio.move_on_after(TIMEOUT) as scope:
                 while True:
                     if len(found) == count:
                         scope.deadline = trio.current_time() + 0.1

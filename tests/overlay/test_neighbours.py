@@ -15,7 +15,7 @@ from overlay.topology import Protocol, PublishedPort
 from tests.overlay.lab import (
     INGRESS,
     OUTSIDE,
-    PATIENCE,
+    TIMEOUT,
     Lab,
     ask_udp,
     run_in,
@@ -62,7 +62,7 @@ async def test_nor_by_ipv6(lab: Lab) -> None:  # noqa: F811
         socket_in(host.namespace, socket.SOCK_DGRAM, family=socket.AF_INET6) as sender,
     ):
         listener.bind(("::", PORT))
-        listener.settimeout(PATIENCE)
+        listener.settimeout(TIMEOUT)
         # Its search for the host names that address with its own MAC.
         run_in(host.sandbox("x"), "ip", "address", "add", address, "dev", link, "nodad")
         with socket_in(host.sandbox("x"), socket.SOCK_DGRAM, family=socket.AF_INET6) as other:
@@ -99,7 +99,7 @@ async def test_no_task_hears_its_host_ask_for_a_lease(cluster: Lab, link: str) -
         socket_in(task, socket.SOCK_DGRAM, socket.htons(kind), family=socket.AF_PACKET) as listener,
         socket_in(cluster.hosts[0].namespace, socket.SOCK_DGRAM, family=socket.AF_PACKET) as sender,
     ):
-        listener.settimeout(PATIENCE)
+        listener.settimeout(TIMEOUT)
         for data, mac in (b"to all", "ff" * 6), (b"to it", own.replace(":", "")):
             sender.sendto(data, (link, kind, 0, 0, bytes.fromhex(mac)))
         assert listener.recv(100) == b"to it"
@@ -112,7 +112,7 @@ async def test_no_program_of_the_host_hears_of_a_router_in_a_sandbox(lab: Lab) -
         for at in (host.namespace, host.sandbox("x"))
     )
     with listener, sender:
-        listener.settimeout(PATIENCE)
+        listener.settimeout(TIMEOUT)
         for kind in advertisement, echo:
             sender.sendto(bytes([kind]) + bytes(15), (str(GATEWAY_6[1]), 0))
         assert advertisement not in iter(lambda: listener.recv(100)[0], echo)

@@ -10,7 +10,7 @@ from overlay import netns
 from swarmlet.setup.doctor.traffic import forwarding, routing
 from tests.overlay.lab import (
     OUTSIDE,
-    PATIENCE,
+    TIMEOUT,
     answering,
     ask_tcp,
     laboratory,
@@ -52,7 +52,7 @@ def told_of(host):
     return {one.name: one.detail for one in found}
 
 
-def arrives(lab, version, *, seconds=PATIENCE, sender=""):
+def arrives(lab, version, *, seconds=TIMEOUT, sender=""):
     """Whether a datagram gets from the office to the machine."""
     machine = lab.hosts[1]
     family, address = socket.AF_INET, str(machine.address)

@@ -14,7 +14,7 @@ from overlay.topology import HostPort, Protocol, PublishedPort, SandboxId
 from tests.overlay.lab import (
     INGRESS,
     OUTSIDE,
-    PATIENCE,
+    TIMEOUT,
     Task,
     laboratory,
     reconciling,
@@ -53,10 +53,10 @@ async def test_clients_of_udp_are_answered_and_keep_their_ports(tmp_path, monkey
                 for namespace in (host.sandbox(TASK.name), lab.client, lab.client)
             )
             server.bind(("", 90))
-            server.settimeout(PATIENCE)
+            server.settimeout(TIMEOUT)
             for client, port in zip(clients, (OWN.port, MESH.port), strict=True):
                 client.connect((str(OUTSIDE[1]), port))
-                client.settimeout(PATIENCE)
+                client.settimeout(TIMEOUT)
             peers, end_flows = [client.getsockname() for client in clients], flush.end_flows
 
             def answer_meanwhile(*arguments):

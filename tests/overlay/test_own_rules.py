@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, Lab, answering, ask_tcp, run_in, socket_in
+from tests.overlay.lab import INGRESS, OUTSIDE, TIMEOUT, Lab, answering, ask_tcp, run_in, socket_in
 from tests.overlay.shop import DESK, OFFICE, SHOP, WEB, place, wanted
 
 pytestmark = pytest.mark.level4
@@ -77,7 +77,7 @@ async def test_a_hosts_flow_to_a_machine_with_an_overlays_address_goes_on(cluste
         server.bind((machine, 7000))
         server.listen()
         for sock in server, client:
-            sock.settimeout(PATIENCE)
+            sock.settimeout(TIMEOUT)
         client.connect((str(OUTSIDE[100]), 7002))
         with server.accept()[0] as served:
             await host.reconciler.converge(replace(whole, sandboxes=whole.sandboxes[:-1]))
@@ -100,7 +100,7 @@ async def test_datagrams_that_are_pushed_through_a_hosts_own_forward_go_on(clust
     ):
         server.bind(("", 7))
         for sock in server, client:
-            sock.settimeout(PATIENCE)
+            sock.settimeout(TIMEOUT)
         client.connect((str(OUTSIDE[1]), 7002))
         client.send(b"subscribe")
         _, subscriber = server.recvfrom(9)

@@ -25,7 +25,7 @@ from overlay.portconflicts import Care
 from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket
 from overlay.topology import Protocol, PublishedPort
 from tests.lab import eventually
-from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, Lab, run_in, socket_in
+from tests.overlay.lab import INGRESS, OUTSIDE, TIMEOUT, Lab, run_in, socket_in
 from tests.overlay.shop import WEB, place, wanted
 from tests.overlay.test_sctp import NEEDED
 
@@ -70,7 +70,7 @@ class Ends:
         assert ("zone set" in run_in(self.task, "nft", "list", "ruleset")) is zones
 
     async def connect(
-        self, host: int, port: int = CLIENT_PORT, within: float = PATIENCE
+        self, host: int, port: int = CLIENT_PORT, within: float = TIMEOUT
     ) -> tuple[SocketType, SocketType]:
         client = self._bound(self.cluster.client, port)
         with trio.fail_after(within):
@@ -108,7 +108,7 @@ async def ends(cluster: Lab, request: pytest.FixtureRequest) -> AsyncIterator[En
 
 
 async def talk(client: SocketType, served: SocketType, word: bytes) -> None:
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TIMEOUT):
         await client.send(word)
         await served.send(b"to " + await served.recv(10))
         assert await client.recv(10) == b"to " + word
@@ -188,7 +188,7 @@ async def test_so_it_does_if_the_change_takes_long(
 
     def wait_for_syn() -> None:
         look = partial(run_in, ends.task, "nft", "list table ip counting")
-        before, until = look(), time.monotonic() + PATIENCE
+        before, until = look(), time.monotonic() + TIMEOUT
         client.connect_ex((str(OUTSIDE[2]), PUBLISHED_PORT))
         while look() == before:
             assert time.monotonic() < until
@@ -219,7 +219,7 @@ async def test_so_it_does_if_the_change_takes_long(
 
 async def test_a_conversation_by_udp_from_before_the_zones_keeps_its_port(ends: Ends) -> None:
     async def exchange() -> int:
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             await client.sendto(b"?", (str(OUTSIDE[2]), PUBLISHED_PORT))
             _, sender = await task.recvfrom(10)
             await task.sendto(b"!", sender)
@@ -257,7 +257,7 @@ async def test_the_task_hears_that_its_answers_are_too_large(ends: Ends) -> None
         trio.socket.from_stdlib_socket(socket_in(at, socket.SOCK_RAW, socket.IPPROTO_ICMP))
         for at in (ends.cluster.client, ends.task)
     )
-    with router, task, trio.fail_after(PATIENCE):
+    with router, task, trio.fail_after(TIMEOUT):
         await router.sendto(_summed(needs_fragments + quoted, 2), (str(OUTSIDE[2]), 0))
         heard = await task.recv(100)
     assert struct.unpack("!HH", heard[-8:-4]) == (TARGET_PORT, served.getpeername()[1])
@@ -281,7 +281,7 @@ async def test_each_datagram_is_answered_by_the_host_that_was_asked(cluster: Lab
         trio.socket.from_stdlib_socket(socket_in(at, socket.SOCK_DGRAM))
         for at in (cluster.client, place(cluster, WEB[0]))
     )
-    with client, task, trio.fail_after(PATIENCE):
+    with client, task, trio.fail_after(TIMEOUT):
         await task.bind(("", TARGET_PORT))
         senders = {}
         for number in HOSTS:

@@ -52,7 +52,7 @@ LOOPBACK = IPv4Address("127.0.0.1")
 A, B = Task("a", 0, (SHOP,), 11), Task("b", 0, (OFFICE,), 12)
 EXAMPLE = "NOERROR 192.0.2.1"
 PACKETS = 10_000
-PATIENCE = 60.0
+TIMEOUT = 60.0
 PORTS_TRIED_MAX = 20
 
 
@@ -145,8 +145,8 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 @pytest.fixture
 async def upstream(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Upstream]:
     """It is waited for, however busy the machine is."""
-    monkeypatch.setattr(overlay.upstream, "SERVER_SECONDS", PATIENCE)
-    monkeypatch.setattr("overlay.resolver.TURN_SECONDS", PATIENCE)
+    monkeypatch.setattr(overlay.upstream, "SERVER_SECONDS", TIMEOUT)
+    monkeypatch.setattr("overlay.resolver.TURN_SECONDS", TIMEOUT)
     async with running_upstream() as upstream:
         yield upstream
 
@@ -173,7 +173,7 @@ async def resolver(lab: Lab, upstream: Upstream) -> AsyncIterator[Resolver]:
         await host.reconciler.converge(topology)
         await nursery.start(resolver.run)
         resolver.update(views(topology))
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             await resolver.wait_serving([SandboxId("a"), SandboxId("b")])
         yield resolver
         nursery.cancel_scope.cancel()
@@ -185,7 +185,7 @@ async def ask(
     """Return the answer as 'rcode addresses', with +tc where it is cut off."""
     packet = dnslib.DNSRecord.question(name, kind).pack()
     sock_kind = socket.SOCK_STREAM if by_tcp else socket.SOCK_DGRAM
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TIMEOUT):
         sock = trio.socket.from_stdlib_socket(socket_in(namespace, sock_kind))
         with sock:
             await sock.connect((str(at), PORT))
@@ -226,7 +226,7 @@ async def test_a_repeated_question_gets_the_addresses_of_now_in_any_order(
     resolver.update(views(topology_of(lab, host, [A, B], names=(web,))))
     firsts = set()
     with (
-        trio.fail_after(PATIENCE),
+        trio.fail_after(TIMEOUT),
         trio.socket.from_stdlib_socket(socket_in(a, socket.SOCK_DGRAM)) as sock,
     ):
         for _ in range(20):
@@ -388,7 +388,7 @@ async def test_questions_that_nobody_answers_do_not_pile_up(
         await sock.connect((ADDRESS, PORT))
         for number in range(ASKED_PER_SANDBOX_MAX):
             await sock.send(dnslib.DNSRecord.question(f"slow.{number}.example").pack())
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             for _ in range(ASKED_PER_SANDBOX_MAX):
                 await upstream.slow.acquire()
     with monkeypatch.context() as patch:
@@ -404,7 +404,7 @@ async def test_a_sandbox_that_asks_little_is_served_while_others_fill_the_hosts_
 ) -> None:
     a, b = map(lab.hosts[0].sandbox, "ab")
     resolver._turns.total_tokens = 1
-    monkeypatch.setattr("overlay.upstream.SERVER_SECONDS", 2 * PATIENCE)
+    monkeypatch.setattr("overlay.upstream.SERVER_SECONDS", 2 * TIMEOUT)
     monkeypatch.setattr("overlay.resolver.WAITING_MAX", ALWAYS_ALLOWED + 1)
     with trio.socket.from_stdlib_socket(socket_in(a, socket.SOCK_DGRAM)) as sock:
         for number in range(ALWAYS_ALLOWED + 1):
@@ -422,7 +422,7 @@ async def test_a_hundred_threads_ask_for_outside_names_at_once(
 ) -> None:
     upstream.answers = trio.Event()
     sock = trio.socket.from_stdlib_socket(socket_in(lab.hosts[0].sandbox("a"), socket.SOCK_DGRAM))
-    with sock, trio.fail_after(PATIENCE):
+    with sock, trio.fail_after(TIMEOUT):
         await sock.connect((ADDRESS, PORT))
         for number in range(100):
             await sock.send(dnslib.DNSRecord.question(name.format(number)).pack())
@@ -442,7 +442,7 @@ async def test_connections_beyond_the_limit_wait_for_their_turn(
         sock.connect((ADDRESS, PORT))
         return trio.SocketStream(trio.socket.from_stdlib_socket(sock))
 
-    with ExitStack() as stack, trio.fail_after(PATIENCE):
+    with ExitStack() as stack, trio.fail_after(TIMEOUT):
         for number, stream in enumerate([connect() for _ in range(3 * CONNECTIONS_MAX)]):
             await send_message(stream, dnslib.DNSRecord.question("web").pack())
             assert await receive_message(stream)
@@ -471,7 +471,7 @@ async def test_a_burst_of_questions_is_answered_whole(lab: Lab, resolver: Resolv
         question = dnslib.DNSRecord.question("web")
         question.header.id = number
         plain.sendto(question.pack(), (ADDRESS, PORT))
-    with trio.socket.from_stdlib_socket(plain) as sock, trio.fail_after(PATIENCE):
+    with trio.socket.from_stdlib_socket(plain) as sock, trio.fail_after(TIMEOUT):
         answers = [dnslib.DNSRecord.parse(await sock.recv(512)) for _ in numbers]
     assert sorted(answer.header.id for answer in answers) == numbers
     assert {str(answer.a.rdata) for answer in answers} == {"10.1.0.100"}
@@ -486,7 +486,7 @@ async def test_a_question_that_comes_back_is_not_asked_again(
     upstream.answers = trio.Event()
     with trio.socket.from_stdlib_socket(socket_in(a, socket.SOCK_DGRAM)) as sock:
         await sock.connect((ADDRESS, PORT))
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             await sock.send(b"\0\1" + question)
             await eventually(resolver.statistics, until=lambda now: now.waiting == 1)
             await sock.send(b"\0\2" + question)  # asked, it asks us
@@ -503,7 +503,7 @@ async def test_a_request_of_another_kind_is_refused_and_a_reply_ignored(
 ) -> None:
     chaos = dnslib.DNSRecord.question("version.bind", "TXT", "CH")
     sock = trio.socket.from_stdlib_socket(socket_in(lab.hosts[0].sandbox("a"), socket.SOCK_DGRAM))
-    with sock, trio.fail_after(PATIENCE):
+    with sock, trio.fail_after(TIMEOUT):
         await sock.sendto(dns.with_id(chaos.reply().pack(), 1), (ADDRESS, PORT))
         await sock.sendto(dns.with_id(chaos.pack(), 2), (ADDRESS, PORT))
         header = dnslib.DNSRecord.parse(await sock.recv(512)).header
@@ -540,7 +540,7 @@ async def test_hostile_packets_are_survived(
 
 async def _pour(namespace: Path, noise: bytes) -> None:
     """Send *noise* by TCP, say that this was all, and wait until the resolver hangs up."""
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TIMEOUT):
         sock = trio.socket.from_stdlib_socket(socket_in(namespace, socket.SOCK_STREAM))
         with sock:
             await sock.connect((ADDRESS, PORT))
@@ -561,7 +561,7 @@ async def test_a_namespace_that_was_made_anew_is_served_anew(lab: Lab, resolver:
     resolver.update({})
     await host.reconciler.converge(topology)
     resolver.update(views(topology))
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TIMEOUT):
         await resolver.wait_serving([SandboxId("a")])
     assert await ask(host.sandbox("a"), "example.org") == "NOERROR 192.0.2.1"
 

@@ -17,7 +17,7 @@ from overlay.topology import Name, SandboxId
 from tests.lab import eventually
 from tests.overlay.lab import Lab, laboratory, reconciling, topology_of
 from tests.overlay.shop import SHOP
-from tests.overlay.test_resolver import PATIENCE, A, B, ask
+from tests.overlay.test_resolver import TIMEOUT, A, B, ask
 
 pytestmark = pytest.mark.level4
 
@@ -93,7 +93,7 @@ async def test_what_is_asked_during_a_restart_is_answered_by_the_next_resolver(l
         async with trio.open_nursery() as nursery:
             await nursery.start(resolver.run)
             resolver.update(views(topology))
-            with trio.fail_after(PATIENCE):
+            with trio.fail_after(TIMEOUT):
                 await resolver.wait_serving([SandboxId("a"), SandboxId("b")])
             yield resolver
             nursery.cancel_scope.cancel()

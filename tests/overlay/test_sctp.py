@@ -18,7 +18,7 @@ from overlay.topology import HostPort, Listener, Protocol, PublishedPort, Sandbo
 from tests.overlay.lab import (
     INGRESS,
     OUTSIDE,
-    PATIENCE,
+    TIMEOUT,
     Lab,
     Task,
     laboratory,
@@ -76,7 +76,7 @@ async def test_sctp_reaches_a_task_on_another_host(cluster: Lab) -> None:
             (place(cluster, near), near.address(SHOP), (VIP, published.target_port)),
             (cluster.client, OUTSIDE[100], (OUTSIDE[3], published.port)),  # a host without a task
         ):
-            with trio.fail_after(PATIENCE), _socket(client) as asking:
+            with trio.fail_after(TIMEOUT), _socket(client) as asking:
                 await asking.bind((str(own), 0))  # else it offers all its addresses as paths
                 await asking.connect((str(to[0]), to[1]))
                 connection, (seen, _) = await listener.accept()
@@ -99,7 +99,7 @@ async def _use(lab: Lab, server: Path, neighbour: Path) -> None:
             (lab.client, OUTSIDE[1], PORT.port),
             (neighbour, VIRTUAL.address, PORT.target_port),
         ):
-            with trio.fail_after(PATIENCE), _socket(client) as asking:
+            with trio.fail_after(TIMEOUT), _socket(client) as asking:
                 await asking.connect((str(address), port))
                 connection, _ = await listener.accept()
                 with connection:

@@ -22,7 +22,7 @@ import trio
 from overlay.topology import Network, NetworkId
 from tests.overlay.lab import (
     INGRESS,
-    PATIENCE,
+    TIMEOUT,
     UNDERLAY,
     Host,
     Lab,
@@ -191,7 +191,7 @@ async def speak(cluster: Cluster) -> tuple[set[str], set[str]]:
                 wanted.add(words)
             with suppress(OSError):  # what is refused on the way out does not arrive either
                 sockets[one.name].sendto(words.encode(), (str(other.address(network)), PORT))
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(TIMEOUT):
             while not wanted <= heard:
                 heard |= set(hear(sockets.values()))
                 await trio.sleep(0.005)

@@ -13,7 +13,7 @@ from overlay.netns import run_in_netns
 from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attributes
 from overlay.topology import Protocol, PublishedPort, VirtualIp
 from tests.overlay import test_dual_stack as dual
-from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, laboratory, reconciling, run_in, socket_in
+from tests.overlay.lab import INGRESS, OUTSIDE, TIMEOUT, laboratory, reconciling, run_in, socket_in
 from tests.overlay.shop import SHOP, VIP, WEB, place, wanted
 
 pytestmark = pytest.mark.level4
@@ -69,10 +69,10 @@ async def test_a_connection_outlives_stray_segments_and_a_slow_answer(cluster, w
     ):
         server.bind(("", TARGET_PORT))
         server.listen()
-        client.settimeout(PATIENCE)
+        client.settimeout(TIMEOUT)
         client.connect(address)
         with server.accept()[0] as served:
-            served.settimeout(PATIENCE)
+            served.settimeout(TIMEOUT)
             for namespace, sender, receiver in (here, client, served), (there, served, client):
                 send_ack(namespace, sender, ahead=2**30)
                 sender.send(b"on")
@@ -118,7 +118,7 @@ def first_sender_after_forgetting(host, task, outside, address):
         with run_in_netns(host.namespace, lambda: NetlinkSocket(NETFILTER)) as sock:
             sock.request(Message(CT_DELETE, 0, bytes(4)))
         with made(outside, socket.SOCK_RAW, socket.IPPROTO_TCP) as capture:
-            capture.settimeout(PATIENCE)
+            capture.settimeout(TIMEOUT)
             client.close()
             later.connect(target)
             return capture.recvfrom(100)[1][0]

@@ -31,7 +31,7 @@ from swarmlet.network.encryption import is_made
 from swarmlet.runtime.syscalls import pidfd_open, pidfd_send_signal
 from tests.lab import eventually
 from tests.overlay.lab import (
-    PATIENCE,
+    TIMEOUT,
     Host,
     Lab,
     Task,
@@ -103,7 +103,7 @@ class Member:
             with open(pidfd_open(int(found.stdout))) as program:
                 pidfd_send_signal(program.fileno(), signal.SIGKILL)
                 # Its device and its port go with its last thread.
-                assert select.select([program], [], [], PATIENCE)[0]
+                assert select.select([program], [], [], TIMEOUT)[0]
 
     async def make(self, *peers: Peer, refused: str = "", again: bool = False) -> None:
         command = [f"--net={self.host.namespace}", sys.executable, "-m", "overlay.tunnel"]
@@ -157,9 +157,9 @@ async def asking(namespace: Path, address: object) -> AsyncIterator[list[int]]:
         while not ends.is_set():
             await client.send(SECRET.encode())
             number += 1
-            with trio.move_on_after(PATIENCE) as patience:
+            with trio.move_on_after(TIMEOUT) as time_limit:
                 await client.recv(1000)
-            if patience.cancelled_caught:
+            if time_limit.cancelled_caught:
                 lost.append(number)
             task_status.started() if number == 1 else None
             await trio.sleep(0.002)
@@ -274,7 +274,7 @@ async def test_no_word_of_an_encrypted_network_leaves_in_plain_text(tmp_path: Pa
                         await ask_udp(one, other, 80, seconds=0.3)
                     with socket_in(first.host.sandbox(TUNNEL_NAMESPACE), socket.SOCK_DGRAM) as ear:
                         ear.bind(("", DISCARD_PORT))
-                        ear.settimeout(PATIENCE)
+                        ear.settimeout(TIMEOUT)
                         await second.make(first.peer(1))
                         # Until it is greeted, the other end sends by the session that is lost.
                         assert ear.recv(1) == b""

@@ -31,8 +31,8 @@ SNAPSHOT_ENTRIES: Final = 500
 #: Answers after a fault has begun, or ended, before the story goes on: work goes on meanwhile.
 ANSWERS: Final = 100
 #: Seconds until a cluster must answer again, or be whole again. Generous: machines are busy.
-PATIENCE: Final = 120.0
-STATUS_PATIENCE: Final = 2.0
+TIMEOUT: Final = 120.0
+STATUS_TIMEOUT: Final = 2.0
 
 
 class Server:
@@ -42,7 +42,7 @@ class Server:
         self.number = number
         self.host = host
         self.folder = folder
-        self._door = door
+        self._channel = door
         self.process: Running | None = None
 
     async def start(self) -> None:
@@ -70,9 +70,9 @@ class Server:
 
     async def status(self) -> dict[str, Any]:
         """Raises: OSError."""
-        with trio.move_on_after(STATUS_PATIENCE):
+        with trio.move_on_after(STATUS_TIMEOUT):
             try:
-                async with await self._door.connect(self.host.address, CLIENT_PORT) as stream:
+                async with await self._channel.connect(self.host.address, CLIENT_PORT) as stream:
                     _, status = await Connection(stream).ask([kv.STATUS, b"checksum"])
             except trio.BrokenResourceError as exc:
                 raise OSError(str(exc)) from exc
@@ -100,7 +100,7 @@ class Chaos:
     # Looking.
     async def leader(self) -> Server:
         """Wait for a leader, and return the one of the newest term."""
-        found: Server = await eventually(self._find_leader, within=PATIENCE)
+        found: Server = await eventually(self._find_leader, within=TIMEOUT)
         return found
 
     async def _find_leader(self) -> Server:
@@ -135,15 +135,15 @@ class Chaos:
             assert not any(s["recovering"] or s["disk_full"] for s in statuses), statuses
             return True
 
-        await eventually(look, within=PATIENCE)
+        await eventually(look, within=TIMEOUT)
 
     async def answers(self) -> None:
         """Wait until clients have been answered so many times more."""
         more = self._answers
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(TIMEOUT):
             await self.clients.wait_answered(more)
             return
-        raise AssertionError(f"no {more} answers in {PATIENCE:g} s: {await self.statuses()}")
+        raise AssertionError(f"no {more} answers in {TIMEOUT:g} s: {await self.statuses()}")
 
     # Breaking and mending. A majority goes on answering, unless nobody is left.
     async def kill(self) -> None:
@@ -218,7 +218,7 @@ class Chaos:
         await trio.to_thread.run_sync(fill, ballast)
         try:
             await self.answers()
-            await eventually(lambda: self._some_disk_is_full(ballast), within=PATIENCE)
+            await eventually(lambda: self._some_disk_is_full(ballast), within=TIMEOUT)
             await self.answers()
         finally:
             ballast.unlink()

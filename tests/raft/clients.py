@@ -18,7 +18,7 @@ from tests.raft import kv
 from tests.raft.linearizability import APPEND, CAS, GET, PUT, History, Operation, Value
 
 #: Seconds until a client hangs up.
-PATIENCE: Final = 2.0
+TIMEOUT: Final = 2.0
 #: Seconds between two attempts after a refusal.
 PAUSE: Final = (0.005, 0.05)
 #: Operations on a pair of keys before the next pair: bounds what the checker must search.
@@ -112,7 +112,7 @@ class Clients:
         operation = self.history.call(key, kind, argument, at=time.monotonic())
         answer: list[Any] | None = None
         sent = False
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(TIMEOUT):
             try:
                 stream = await self._connect(target)
                 async with stream:

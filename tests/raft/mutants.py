@@ -20,7 +20,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parent.parent.parent
 #: Seconds after which a mutant that hangs counts as caught: a run takes a small part of it.
-PATIENCE = 120
+TIMEOUT = 120
 SCRIPTS = "test_scripts"
 CONFORMANCE = "test_conformance"
 
@@ -513,7 +513,7 @@ def is_caught(means: str, place: Path) -> bool:
         command = ["-m", "tests.raft.test_simulation", *words]
     try:
         run = subprocess.run(
-            [sys.executable, *command], cwd=place, capture_output=True, timeout=PATIENCE
+            [sys.executable, *command], cwd=place, capture_output=True, timeout=TIMEOUT
         )
     except subprocess.TimeoutExpired:
         return True

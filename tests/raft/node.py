@@ -44,7 +44,7 @@ CONFIGS = {"default": Config(), "lan": LAN, "wan": WAN, "edge": EDGE}
 CLUSTER = b"cluster-of-nodes"
 KEY = Keys(bytes(range(32)))
 #: Seconds that a client waits at most, unless it hangs up.
-PATIENCE = 5.0
+TIMEOUT = 5.0
 RECEIVE_BYTES = 64 << 10
 
 
@@ -183,7 +183,7 @@ class Node:
         operation, key, *_ = msgpack.unpackb(body)
         if operation == kv.GET:
             try:
-                await self.replica.read_index(timeout=PATIENCE)
+                await self.replica.read_index(timeout=TIMEOUT)
             except ReadTimedOut:
                 return [kv.NEVER, 0]
             return [kv.OK, self.store.values.get(key)]
@@ -192,7 +192,7 @@ class Node:
         if operation == kv.SNAPSHOT:
             await self.replica.take_snapshot()
             return [kv.OK, None]
-        outcome = await self.replica.propose(body, timeout=PATIENCE)
+        outcome = await self.replica.propose(body, timeout=TIMEOUT)
         match outcome:
             case Committed(result=result):
                 return [kv.OK, result]

@@ -150,17 +150,17 @@ async def test_each_proposer_waits_as_long_as_it_said(autojump_clock: MockClock)
         c.wires.isolate(leader.server)
         waited: dict[float, float] = {}
 
-        async def propose(patience: float) -> None:
+        async def propose(time_limit: float) -> None:
             start = trio.current_time()
-            outcome = await leader.replica.propose(b"lonely", timeout=patience)
-            assert outcome == Unknown(f"no majority has confirmed it within {patience:g} s")
-            waited[patience] = trio.current_time() - start
+            outcome = await leader.replica.propose(b"lonely", timeout=time_limit)
+            assert outcome == Unknown(f"no majority has confirmed it within {time_limit:g} s")
+            waited[time_limit] = trio.current_time() - start
 
         async with trio.open_nursery() as nursery:
-            for patience in (0.7, 0.2, 0.45, 0.21):
-                nursery.start_soon(propose, patience)
-        for patience, seconds in waited.items():
-            assert 0 <= round(seconds - patience, 6) <= LATE_MAX
+            for time_limit in (0.7, 0.2, 0.45, 0.21):
+                nursery.start_soon(propose, time_limit)
+        for time_limit, seconds in waited.items():
+            assert 0 <= round(seconds - time_limit, 6) <= LATE_MAX
 
 
 async def test_a_server_that_has_stopped_keeps_nobody_waiting(autojump_clock: MockClock) -> None:

@@ -22,7 +22,7 @@ from tests.seeds import some_of
 pytestmark = pytest.mark.level4
 FEW = 12
 #: Seconds for a life that takes a tenth of one.
-PATIENCE = 60.0
+TIMEOUT = 60.0
 #: They are the boundary.
 BOUNDARY = (
     "swarmlet.runtime.logs.pump:Poller.contain",
@@ -35,7 +35,7 @@ CONVERSATION = ("swarmlet.runtime.server:", "swarmlet.runtime.children:Reply.")
 
 async def life(supervisor: Supervisor, lab: Lab) -> None:
     """A container runs, says something, is entered and ends."""
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TIMEOUT):
         await supervisor.create("c", lab.spec("sh", "-c", f"echo hello; {ECHO}", stdin=True))
         await supervisor.start("c")
         async with await supervisor.exec("c", lab.spec("true").process) as session:
@@ -77,7 +77,7 @@ async def test_a_fault_is_one_containers(lab: Lab, monkeypatch: pytest.MonkeyPat
                 lost = isinstance(failure, ZygoteLost)
             assert not lost or steps[number].startswith(CONVERSATION)
             armed.unlink(missing_ok=True)
-            with trio.fail_after(PATIENCE):
+            with trio.fail_after(TIMEOUT):
                 await supervisor.remove("c", force=True)
             await says_back(supervisor, f"after {number}")
             found = supervisor.containers["neighbour"]

@@ -41,7 +41,7 @@ address = "{base}/s"
 #: Ours: containerd's shims keep the containers of all daemons in one place of the machine.
 CONTAINER = f"swl-{os.getpid()}"
 #: Seconds for one command of an engine.
-PATIENCE = 60
+TIMEOUT = 60
 
 
 def required(*programs: str) -> None:
@@ -93,7 +93,7 @@ class Podman:
             env=self._environment,
             capture_output=True,
             text=True,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
             check=False,
         )
         assert done.returncode == code, done
@@ -237,14 +237,14 @@ def ctr(base: Path, podman: Podman) -> Iterator[list[str]]:
         subprocess.run(
             [*client, "image", "import", str(archive)],
             check=True,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
             capture_output=True,
         )
         yield client
     finally:
         subprocess.run([*client, "task", "rm", "-f", CONTAINER], check=False, capture_output=True)
         daemon.terminate()
-        daemon.wait(PATIENCE)
+        daemon.wait(TIMEOUT)
 
 
 def first_line(*argv: str, code: int = 0) -> str:
@@ -252,7 +252,7 @@ def first_line(*argv: str, code: int = 0) -> str:
 
     ctr stops copying when the command has ended, also if it has not begun to.
     """
-    bounded = ["timeout", str(PATIENCE), *argv]
+    bounded = ["timeout", str(TIMEOUT), *argv]
     with subprocess.Popen(bounded, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdin is not None
         assert process.stdout is not None
@@ -265,7 +265,7 @@ def first_line(*argv: str, code: int = 0) -> str:
 def test_containerd_runs_containers(ctr: list[str], runtime: Path) -> None:
     def call(*words: str, code: int = 0) -> str:
         done = subprocess.run(
-            [*ctr, *words], capture_output=True, text=True, timeout=PATIENCE, check=False
+            [*ctr, *words], capture_output=True, text=True, timeout=TIMEOUT, check=False
         )
         assert done.returncode == code, done
         return done.stdout

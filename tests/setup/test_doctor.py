@@ -430,7 +430,7 @@ def test_a_host_without_a_name_server_is_told(tmp_path: Path, monkeypatch) -> No
 
 
 @pytest.mark.parametrize(
-    ("card", "error"),
+    ("interface", "error"),
     [
         ("eth0", "port 7947/udp in zone internal or port 4789 in zone internal"),
         ("eth1", None),
@@ -438,7 +438,7 @@ def test_a_host_without_a_name_server_is_told(tmp_path: Path, monkeypatch) -> No
         ("eth3", "port 7947"),
     ],
 )
-def test_the_zones_of_firewalld_2_are_heeded(card: str, error: str | None) -> None:
+def test_the_zones_of_firewalld_2_are_heeded(interface: str, error: str | None) -> None:
     chains = {  # as version 2.3.1 has them
         "filter_INPUT_POLICIES": (
             'iifname "eth0" jump filter_IN_policy_allow-host-ipv6',
@@ -456,7 +456,7 @@ def test_the_zones_of_firewalld_2_are_heeded(card: str, error: str | None) -> No
     }
     lines = (line for n, rules in chains.items() for line in (f"chain {n} {{", *rules, "}"))
     listing = "\n\t".join(("table inet firewalld {", *lines))
-    seen = firewalls._look(Mock(return_value=listing), 7947, 4789, named=(), card=card)
+    seen = firewalls._look(Mock(return_value=listing), 7947, 4789, named=(), interface=interface)
     assert seen.error == (error and f"firewalld has no rule for {error}")
 
 

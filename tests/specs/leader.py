@@ -34,7 +34,7 @@ from tests.manager.world import World
 from tests.specs.hosting import IMAGE
 
 #: Seconds after which an answer counts as hanging: a leader does one thing after the other.
-PATIENCE = 60.0
+TIMEOUT = 60.0
 IMAGE_HERE = SimpleNamespace(
     config=IMAGE, digest="sha256:" + "a" * 64, id="sha256:" + "b" * 64, names=()
 )
@@ -94,7 +94,7 @@ class Leader:
             body=Body.of(json.dumps(document).encode() if document is not None else b""),
             peer=Peer(NodeId("n2"), Role.MANAGER) if of_cluster else None,
         )
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             answer = await self._router.respond(request)
         assert isinstance(answer, Response | Streamed)
         answer = await gathered(answer)

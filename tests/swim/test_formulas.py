@@ -291,7 +291,7 @@ def test_streams_send_when_their_debt_is_paid_and_leave_room_for_rumours() -> No
 
 
 @pytest.mark.parametrize(
-    ("wait", "patience", "repeated"),
+    ("wait", "time_limit", "repeated"),
     [
         (5, 1, [1, 2, 3, 4]),
         (5, 2, [2, 3, 4]),  # lan: a round trip of up to two ticks is measured
@@ -302,10 +302,10 @@ def test_streams_send_when_their_debt_is_paid_and_leave_room_for_rumours() -> No
     ],
 )
 def test_a_ping_is_repeated_until_its_time_is_over(
-    wait: int, patience: int, repeated: list[int]
+    wait: int, time_limit: int, repeated: list[int]
 ) -> None:
     pinging = Pinging(address=HERE, ping=Ping(1, member(1).short, 0))
-    pinging.begin(wait, patience=patience)
+    pinging.begin(wait, time_limit=time_limit)
     sent = []
     for tick in range(1, wait + 1):
         due = pinging.next_due()

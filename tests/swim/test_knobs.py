@@ -8,7 +8,7 @@ import re
 import pytest
 
 from swarmlet.swim.config import LAN, PRESETS, Config, ticks
-from swarmlet.swim.settings import BOUNDS, bend_settings, read_settings, write_knob
+from swarmlet.swim.settings import BOUNDS, bend_settings, read_settings, write_setting
 
 
 def test_knobs_as_people_write_them() -> None:
@@ -23,7 +23,7 @@ def test_every_preset_is_within_the_bounds_and_reads_as_it_is_written() -> None:
     names = [field.name for field in dataclasses.fields(Config)]
     assert list(BOUNDS) == names
     for preset, config in PRESETS.items():
-        written = {name: write_knob(name, getattr(config, name)) for name in names}
+        written = {name: write_setting(name, getattr(config, name)) for name in names}
         assert read_settings("lan", written).config == config, preset
     for bounds in zip(*BOUNDS.values(), strict=True):
         bend_settings("lan", dict(zip(names, bounds, strict=True)))

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.level5
 
 MEMBERS = 20
 #: Far more than any of it takes on a machine that does nothing else.
-PATIENCE = 90.0
+TIMEOUT = 90.0
 
 
 @pytest.mark.costly
@@ -28,7 +28,7 @@ async def test_twenty_processes_through_all_that_happens_in_the_field() -> None:
     async with group(OurProgram()) as g:
         await g.start_all(MEMBERS)
         await g.join_all()
-        await g.until(g.all_alive, PATIENCE)
+        await g.until(g.all_alive, TIMEOUT)
         await stopped(g, 1.0)
         await stopped(g, 5.0)
         if IS_LONG:
@@ -50,17 +50,17 @@ async def test_processes_that_are_stopped_beyond_every_timer_come_back() -> None
     async with group(OurProgram("fast")) as g:
         await g.start_all(8)
         await g.join_all()
-        await g.until(g.all_alive, PATIENCE)
+        await g.until(g.all_alive, TIMEOUT)
         began = time.monotonic()
         sleepers = [g.agents[2], g.agents[3]]
         names = {agent.name for agent in sleepers}
         awake = [agent for agent in g.agents.values() if agent not in sleepers]
         for agent in sleepers:
             agent.process.send_signal(signal.SIGSTOP)
-        await g.until(lambda: g.all_hold("dead", *names, by=awake), PATIENCE)
+        await g.until(lambda: g.all_hold("dead", *names, by=awake), TIMEOUT)
         for agent in sleepers:
             agent.process.send_signal(signal.SIGCONT)
-        await g.until(g.all_alive, PATIENCE)
+        await g.until(g.all_alive, TIMEOUT)
         assert set(buried(g, began)) == names, "who slept accuses nobody either"
 
 
@@ -73,7 +73,7 @@ async def stopped(g: Group, seconds: float, count: int = 5) -> None:
     await trio.sleep(seconds)
     for agent in sleepers:
         agent.process.send_signal(signal.SIGCONT)
-    await g.until(g.all_alive, PATIENCE)
+    await g.until(g.all_alive, TIMEOUT)
     names = {agent.name for agent in sleepers}
     assert not [name for name in buried(g, began) if name not in names], f"{seconds} s"
 
@@ -81,10 +81,10 @@ async def stopped(g: Group, seconds: float, count: int = 5) -> None:
 async def killed(g: Group, victim: Agent) -> None:
     began = time.monotonic()
     await g.kill(victim)
-    await g.until(lambda: g.all_hold("dead", victim.name), PATIENCE)
+    await g.until(lambda: g.all_hold("dead", victim.name), TIMEOUT)
     assert set(buried(g, began)) == {victim.name}
     await g.add(victim.number, at=3)
-    await g.until(g.all_alive, PATIENCE)
+    await g.until(g.all_alive, TIMEOUT)
 
 
 async def cut(g: Group, victim: Agent) -> None:
@@ -92,11 +92,11 @@ async def cut(g: Group, victim: Agent) -> None:
     began = time.monotonic()
     others = [agent for agent in g.agents.values() if agent is not victim]
     await g.spoil(silent={victim.number})
-    await g.until(lambda: g.all_hold("dead", victim.name, by=others), PATIENCE)
+    await g.until(lambda: g.all_hold("dead", victim.name, by=others), TIMEOUT)
     assert {n for a in others for n in deaths_by(a, began)} == {victim.name}
     healed = time.monotonic()
     await g.spoil(silent=())
-    await g.until(g.all_alive, PATIENCE)
+    await g.until(g.all_alive, TIMEOUT)
     late = [name for a in others for name in deaths_by(a, healed) if name != victim.name]
     assert not late, "what the cut one concluded alone is believed by nobody"
 
@@ -107,14 +107,14 @@ async def moved(g: Group, mover: Agent) -> None:
     await g.say(mover, f"move {host_of(MEMBERS + 30)}")
     # Were it asked at its old address for longer, it would be suspected there and buried.
     await trio.sleep(5)
-    await g.until(g.all_alive, PATIENCE)
+    await g.until(g.all_alive, TIMEOUT)
     assert not buried(g, began)
     # The proof that the others talk to the new address: nobody hears it there, and it is dead.
     await g.spoil(silent={MEMBERS + 30})
     others = [agent for agent in g.agents.values() if agent is not mover]
-    await g.until(lambda: g.all_hold("dead", mover.name, by=others), PATIENCE)
+    await g.until(lambda: g.all_hold("dead", mover.name, by=others), TIMEOUT)
     await g.spoil(silent=())
-    await g.until(g.all_alive, PATIENCE)
+    await g.until(g.all_alive, TIMEOUT)
 
 
 async def left(g: Group, leaver: Agent) -> None:
@@ -122,10 +122,10 @@ async def left(g: Group, leaver: Agent) -> None:
     began = time.monotonic()
     others = [agent for agent in g.agents.values() if agent is not leaver]
     await g.say(leaver, "leave")
-    await g.until(lambda: g.all_hold("left", leaver.name, by=others), PATIENCE)
+    await g.until(lambda: g.all_hold("left", leaver.name, by=others), TIMEOUT)
     await g.kill(leaver)
     await g.add(leaver.number, at=3)
-    await g.until(g.all_alive, PATIENCE)
+    await g.until(g.all_alive, TIMEOUT)
     assert not buried(g, began)
 
 
@@ -136,7 +136,7 @@ async def walled(g: Group, member: Agent) -> None:
     await trio.sleep(10)  # every other one probes it in that time, or may
     assert not buried(g, began)
     await g.spoil(walled=())
-    await g.until(g.all_alive, PATIENCE)
+    await g.until(g.all_alive, TIMEOUT)
 
 
 async def losing(g: Group, percent: int, seconds: float) -> None:
@@ -144,7 +144,7 @@ async def losing(g: Group, percent: int, seconds: float) -> None:
     await g.spoil(loss=percent)
     await trio.sleep(seconds)
     await g.spoil(loss=0)
-    await g.until(g.all_alive, PATIENCE)
+    await g.until(g.all_alive, TIMEOUT)
     assert not buried(g, began)
 
 

@@ -19,7 +19,7 @@ from swarmlet.identity import Credentials, TrustRequest, joining_context
 from swarmlet.transport import PeerRefused, Protocol, Transport
 from swarmlet.transport.dial import dial, encode_verdict, receive_verdict
 from swarmlet.transport.endpoint import HANDSHAKES_PER_TURN
-from swarmlet.transport.protocols import STRANGERS_PER_ADDRESS_MAX, STREAMS_PER_NODE_MAX
+from swarmlet.transport.protocols import ANONYMOUS_PER_ADDRESS_MAX, STREAMS_PER_NODE_MAX
 from tests.identity.makers import Cluster
 from tests.lab.connections import reset
 from tests.seeds import in_turns
@@ -183,7 +183,7 @@ def impatient(cluster: Cluster, **seconds: Any) -> Node:
 
 
 async def test_stranger_that_joined_nothing_is_cut_off(cluster: Cluster) -> None:
-    manager = impatient(cluster, stranger_lifetime=0.2)
+    manager = impatient(cluster, anonymous_lifetime=0.2)
     context = joining_context(Protocol.CA, cluster.trust)
     async with serving(manager) as address:
         stream, _ = await dial(
@@ -201,9 +201,9 @@ async def test_flood_from_one_address_leaves_room_for_others(
     worker = worker_of(manager.cluster)
     async with serving(manager) as address:
         session = await worker.transport.connect(address, Protocol.SESSION)
-        flood = [await trio.open_tcp_stream(*address) for _ in range(STRANGERS_PER_ADDRESS_MAX)]
+        flood = [await trio.open_tcp_stream(*address) for _ in range(ANONYMOUS_PER_ADDRESS_MAX)]
         await eventually(
-            lambda: manager.transport.statistics().strangers == STRANGERS_PER_ADDRESS_MAX
+            lambda: manager.transport.statistics().strangers == ANONYMOUS_PER_ADDRESS_MAX
         )
         for _ in range(20):
             assert await throw(address, b"") == b""
@@ -211,7 +211,7 @@ async def test_flood_from_one_address_leaves_room_for_others(
         # Another address of the same host is not affected,
         other = await other_source(address)
         await eventually(
-            lambda: manager.transport.statistics().strangers == STRANGERS_PER_ADDRESS_MAX + 1
+            lambda: manager.transport.statistics().strangers == ANONYMOUS_PER_ADDRESS_MAX + 1
         )
         # nor is who was admitted before.
         await session.send(MESSAGE)
@@ -221,7 +221,7 @@ async def test_flood_from_one_address_leaves_room_for_others(
             await stream.aclose()
         await still_works(manager, address)
     assert len([line for line in refusals(caplog) if "overflow" in line]) == 1
-    assert f"{STRANGERS_PER_ADDRESS_MAX} connections from there" in caplog.text
+    assert f"{ANONYMOUS_PER_ADDRESS_MAX} connections from there" in caplog.text
 
 
 async def test_node_without_free_files_waits_and_goes_on(

@@ -22,10 +22,10 @@ from swarmlet.transport.limits import (
     source_of,
 )
 from swarmlet.transport.protocols import (
+    ANONYMOUS_MAX,
+    ANONYMOUS_PER_ADDRESS_MAX,
     CALLS_MAX,
     CONNECTIONS_MAX,
-    STRANGERS_MAX,
-    STRANGERS_PER_ADDRESS_MAX,
     STREAMS_PER_NODE_MAX,
     Protocol,
 )
@@ -75,10 +75,10 @@ def test_buckets_are_per_source_and_bounded() -> None:
 def test_census_has_a_bound_for_an_address_for_strangers_and_for_all() -> None:
     census = TaskIndex()
     assert census.full("a") is None
-    census.strangers["a"] = STRANGERS_PER_ADDRESS_MAX
+    census.strangers["a"] = ANONYMOUS_PER_ADDRESS_MAX
     assert "from there" in str(census.full("a"))
     assert census.full("b") is None
-    census.strangers["b"] = STRANGERS_MAX - STRANGERS_PER_ADDRESS_MAX
+    census.strangers["b"] = ANONYMOUS_MAX - ANONYMOUS_PER_ADDRESS_MAX
     assert "not admitted" in str(census.full("c"))
     census.strangers.clear()
     census.nodes["n"] = CONNECTIONS_MAX

@@ -139,8 +139,8 @@ async def test_the_wait_for_a_thread_is_bounded_by_the_clock_though_turns_are_lo
 async def test_a_key_is_for_one_at_a_time_and_is_forgotten_afterwards(autojump_clock) -> None:
     turns, entered = Turns(), []
 
-    async def use(key: str, patience: float = 10) -> None:
-        with trio.move_on_after(patience):
+    async def use(key: str, time_limit: float = 10) -> None:
+        with trio.move_on_after(time_limit):
             async with turns.take(key):
                 entered.append((key, trio.current_time()))
                 await trio.sleep(1)
@@ -149,7 +149,7 @@ async def test_a_key_is_for_one_at_a_time_and_is_forgotten_afterwards(autojump_c
         for key in "aab":
             nursery.start_soon(use, key)
         await trio.testing.wait_all_tasks_blocked()
-        await use("a", patience=0.5)
+        await use("a", time_limit=0.5)
         assert turns.is_taken("a")
     assert sorted(entered) == [("a", 0), ("a", 1), ("b", 0)]
     assert not turns.is_taken("a")

@@ -36,7 +36,7 @@ PORT = 8080
 #: The fewest seconds between two looks at a function whose tasks answer, however much changes.
 FRESH_SECONDS = 2.0
 #: For the leader to say where they are now, before a call goes on with those.
-PATIENCE_SECONDS = 1.0
+TIMEOUT_SECONDS = 1.0
 #: From one look at all functions to the next.
 LOOK_SECONDS = 5.0
 #: For a first task to come, with its image.
@@ -241,7 +241,7 @@ class Calls:
             await function.share(self.look)
         elif not function.is_unanswered:
             try:
-                with trio.move_on_after(PATIENCE_SECONDS):
+                with trio.move_on_after(TIMEOUT_SECONDS):
                     await function.share(self.look)
                     return
             except CallFailed as exc:

@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 #: The fewest seconds between two looks, however much changes.
 FRESH_SECONDS = 1.0
 #: From the beginning of a look, until requests go on with what is known.
-PATIENCE_SECONDS = 0.5
+TIMEOUT_SECONDS = 0.5
 
 
 class Place(NamedTuple):
@@ -85,7 +85,7 @@ class Table:
             if not self._is_known:
                 await self._ended.wait()
             elif not self._failure:
-                with trio.move_on_at(self._began_at + PATIENCE_SECONDS):
+                with trio.move_on_at(self._began_at + TIMEOUT_SECONDS):
                     await self._ended.wait()
         if not self._is_known:
             raise ClientError(self._failure)

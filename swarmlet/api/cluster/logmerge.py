@@ -71,12 +71,12 @@ class Source:
 class Merge:
     """The lines of many sources by time; used by one task: take() all there is, then wait().
 
-    With infinite *patience* a line is given out when no source can have an older one; else when
+    With infinite *time_limit* a line is given out when no source can have an older one; else when
     the sources that have none have sent none for so long.
     """
 
-    def __init__(self, *, patience: float) -> None:
-        self._patience = patience
+    def __init__(self, *, time_limit: float) -> None:
+        self._time_limit = time_limit
         #: A heap of the sources that have lines, by the time of those and the order of add().
         self._heads: list[tuple[str, int, Source]] = []
         #: The others that are not over, with that order.
@@ -97,7 +97,7 @@ class Merge:
         source.on_news = self._note
         self._empty[source] = self._added
         self._added += 1
-        self._awaited[source] = trio.current_time() + self._patience
+        self._awaited[source] = trio.current_time() + self._time_limit
         self._note(source)
 
     def close(self) -> None:
@@ -133,7 +133,7 @@ class Merge:
 
     def _await(self, source: Source, place: int) -> None:
         self._empty[source] = place
-        self._awaited[source] = min(source.sent_at, trio.current_time()) + self._patience
+        self._awaited[source] = min(source.sent_at, trio.current_time()) + self._time_limit
         self._news.add(source)
 
     def _look(self, parts: int) -> int:

@@ -166,7 +166,7 @@ class ServiceLogs:
         self._call = call
         self._options = options
         self._service = service
-        self._merge = Merge(patience=ORDER_SECONDS if options.follow else float("inf"))
+        self._merge = Merge(time_limit=ORDER_SECONDS if options.follow else float("inf"))
         self._asked: set[TaskId] = set()
         self._crowds: Counter[NodeId] = Counter()  # of the tasks that are asked for at once
         self._terminal = False
@@ -187,7 +187,7 @@ class ServiceLogs:
         """*of*: the one container of a single task that is meant."""
         async with trio.open_nursery() as nursery:
             follow = self._options.follow
-            self._nodes = NodeLogs(self._call.node, nursery, self._patience, follow=follow)
+            self._nodes = NodeLogs(self._call.node, nursery, self._time_limit, follow=follow)
             self._asked.update(task.id for task in tasks)
             self._crowds.update(task.node for task in tasks[:SOURCES_MAX])
             shown = 0
@@ -317,7 +317,7 @@ class ServiceLogs:
             source.write = self._writer(source, read_details(runs.details))
         return piece
 
-    def _patience(self, node: NodeId) -> float:
+    def _time_limit(self, node: NodeId) -> float:
         more = max(0, self._crowds[node] - 1)
         return min(NODE_SECONDS + TASK_SECONDS * more, NODE_SECONDS_MAX)
 

@@ -87,24 +87,24 @@ class _Link:
             self._bundle.send(Kind.TAKEN, number, coming.untaken.to_bytes(4, "big"))
             coming.untaken = 0
 
-    async def carry(self, stream: trio.abc.Stream, patience: float) -> None:
-        """Until *stream* ends, or the node has said nothing at all for *patience* seconds."""
+    async def carry(self, stream: trio.abc.Stream, time_limit: float) -> None:
+        """Until *stream* ends, or the node has said nothing at all for *time_limit* seconds."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._bundle.write_to, stream)
             try:
                 while True:
-                    with trio.fail_after(patience):
+                    with trio.fail_after(time_limit):
                         data = await stream.receive_some(RECEIVE_BYTES)
                     if not data:
                         raise ValueError("it closed the connection")
-                    if patience == math.inf:  # a line comes to all its followers at once
+                    if time_limit == math.inf:  # a line comes to all its followers at once
                         await wait_in_crowd()
                     for message in self._bundle.feed(data):
                         self._note(*message)
             except (*ENDED, OSError, ValueError) as exc:
                 self.end(f"the stream broke: {exc}")
             except trio.TooSlowError:
-                self.end(_too_slow(patience))
+                self.end(_too_slow(time_limit))
             nursery.cancel_scope.cancel()
 
     def _note(self, kind: int, number: int, data: bytes) -> None:
@@ -126,27 +126,27 @@ class _Link:
             coming.asleep.unpark()
 
 
-def _too_slow(patience: float) -> str:
-    return f"it did not answer within {patience:g} seconds"
+def _too_slow(time_limit: float) -> str:
+    return f"it did not answer within {time_limit:g} seconds"
 
 
 class NodeLogs:
     """For one call; the streams end with its *nursery*.
 
-    *patience* gives a node's time to answer and, unless the call is to *follow*, to say more.
+    *time_limit* gives a node's time to answer and, unless the call is to *follow*, to say more.
     """
 
     def __init__(
         self,
         own: LocalNode,
         nursery: trio.Nursery,
-        patience: Callable[[NodeId], float],
+        time_limit: Callable[[NodeId], float],
         *,
         follow: bool,
     ) -> None:
         self._own = own
         self._nursery = nursery
-        self._patience = patience
+        self._time_limit = time_limit
         self._follow = follow
         self._links: dict[NodeId, _Link] = {}
 
@@ -166,17 +166,17 @@ class NodeLogs:
                 yield data
 
     async def _connect(self, node: NodeId, link: _Link) -> None:
-        patience = self._patience(node)
+        time_limit = self._time_limit(node)
         try:
             async with aclosing(Upstream(await self._own.dial_api(node, looks=True))) as upstream:
-                with trio.fail_after(patience):
+                with trio.fail_after(time_limit):
                     target = f"/swarmlet/logs?beats={int(not self._follow)}"
                     head = await upstream.request("GET", target, upgrade=True)
                 if head.is_upgraded:
-                    await link.carry(upstream.raw(), math.inf if self._follow else patience)
+                    await link.carry(upstream.raw(), math.inf if self._follow else time_limit)
                 else:
                     link.end(f"it answered with status {head.status}")
         except (ControlError, Broken) as exc:
             link.end(str(exc))
         except trio.TooSlowError:
-            link.end(_too_slow(patience))
+            link.end(_too_slow(time_limit))

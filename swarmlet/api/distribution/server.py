@@ -185,8 +185,8 @@ class Registry:
         it is pushed, and a client pushes only what is missing.
         """
         subject = read_document(manifest, what="a manifest")["subject"]
-        shelved = (one for (home, _), one in self.store.shelf.entries().items() if home == name)
-        if not subject.is_given or any(digest in one.content for one in shelved):
+        pushed = (one for (home, _), one in self.store.hosted.entries().items() if home == name)
+        if not subject.is_given or any(digest in one.content for one in pushed):
             return False
         repository = await self.repositories.find(name)
         known = list(repository.tags.values())
@@ -242,12 +242,12 @@ class Registry:
 
     async def _store(self, name: str, reference: str, data: bytes, media_type: str) -> Descriptor:
         await self._gather(name, data)
-        shelf, swarm = self.store.shelf, self.repositories.swarm
+        hosted, swarm = self.store.hosted, self.repositories.swarm
         if swarm and not is_blob_digest(reference):
             # The swarm must hear only of what is kept here, and the tag moves only if it agrees.
-            target = await shelf.put(name, digest_of(data), data, media_type, swarm)
+            target = await hosted.put(name, digest_of(data), data, media_type, swarm)
             await self.repositories.put(name, reference, target)
-        return await shelf.put(name, reference, data, media_type, swarm)
+        return await hosted.put(name, reference, data, media_type, swarm)
 
     async def _gather(self, name: str, manifest: bytes) -> None:
         """Bring what *manifest* needs from other nodes, as far as they have it.
@@ -268,16 +268,16 @@ class Registry:
 
     async def delete_manifest(self, request: Request, name: str, reference: str) -> Answer:
         """A tag alone, or with a digest the manifest and all tags that mean it."""
-        repository, shelf = await self.repositories.find(name), self.store.shelf
+        repository, hosted = await self.repositories.find(name), self.store.hosted
         gone = [tag for tag, target in repository.tags.items() if reference in (tag, target.digest)]
         if digest := _digest_in(reference):
             await self._detach(name, digest, repository, has_tags=bool(gone))
-        elif not gone and shelf.find(name, reference) is None:
+        elif not gone and hosted.find(name, reference) is None:
             raise Refusal(404, "MANIFEST_UNKNOWN", f"{name}:{reference} was not pushed here")
         await self._remove_tags(name, gone)
-        await shelf.remove(name, [reference], self.store.in_use())
+        await hosted.remove(name, [reference], self.store.in_use())
         if digest:
-            await shelf.mark_deleted(name, digest)
+            await hosted.mark_deleted(name, digest)
         return Response(202)
 
     async def _detach(
@@ -301,10 +301,10 @@ class Registry:
     async def _remove_tags(self, name: str, tags: Sequence[str]) -> None:
         if tags:
             await self.repositories.remove(name, tags)
-            await self.store.shelf.remove(name, tags, self.store.in_use())
+            await self.store.hosted.remove(name, tags, self.store.in_use())
 
     async def _check_not_deleted(self, name: str, digest: Digest) -> None:
-        if self.store.shelf.was_deleted(name, digest):
+        if self.store.hosted.was_deleted(name, digest):
             # It may have been pushed again, to another node.
             repository = await self.repositories.find(name)
             is_tagged = any(target.digest == digest for target in repository.tags.values())

@@ -270,11 +270,13 @@ async def list_images(call: Call) -> Answer:
 
     choose = chooser(filters, created_at, time.time())
     by_digest = any("@" in text for text in filters.get("reference", ()))
-    shows_twins = (query.flag("all") or by_digest) and "dangling" not in filters
+    shows_duplicates = (query.flag("all") or by_digest) and "dangling" not in filters
 
     def listed(image: ImageSummary) -> ImageSummary | None:
         """Scripts remove by its id what looks left over, as an index that a pull has replaced."""
-        is_hidden = not shows_twins and catalog.has_tagged_twin(catalog.images[image.digest])
+        is_hidden = not shows_duplicates and catalog.has_tagged_duplicate(
+            catalog.images[image.digest]
+        )
         return None if is_hidden else choose(image)
 
     chosen = await in_turns(listed, every)

@@ -352,8 +352,8 @@ async def events(call: Call) -> Answer:
                 await send(EVENT_FORMS[form] + as_json(document) + b"\n")
 
         # Also in the middle of a send, or each stalled client would keep its own old events.
-        with trio.CancelScope() as patience:
-            async with happened.subscribe(patience.cancel) as stream:
+        with trio.CancelScope() as time_limit:
+            async with happened.subscribe(time_limit.cancel) as stream:
                 # No event is lost between the two: what is not past yet is in the stream.
                 for event in happened.past(0, until) if asks_for_past else ():
                     if _time_nano(event) >= first:
@@ -362,7 +362,7 @@ async def events(call: Call) -> Answer:
                 with call.projects.listening(filters.get("label", ())):
                     while (new := await _next_event(stream, deadline)) and new.at <= until:
                         await show(new)
-        if patience.cancel_called:
+        if time_limit.cancel_called:
             raise ApiError(503, "the client reads events too slowly")
 
     return Streamed(200, produce, (("Content-Type", form),))

@@ -79,7 +79,7 @@ async def forward(
         Unavailable: no node answers, and why. Unclear, if a change may have been made.
     """
     whom = "the leader" if to is None else f"node {to}"
-    patience = ANSWER_SECONDS if to is None else NODE_ANSWER_SECONDS
+    time_limit = ANSWER_SECONDS if to is None else NODE_ANSWER_SECONDS
     deadline = trio.current_time() + (RETRY_SECONDS if to is None else 0.0)
     elected_by = (
         trio.current_time() + ELECTION_SECONDS + ELECTION_ROUND_TRIPS * node.round_trip(None)
@@ -109,7 +109,7 @@ async def forward(
             await trio.sleep(RETRY_PAUSE)
             continue
         try:
-            ask = partial(_ask, request, node, upstream, target or request.target, patience)
+            ask = partial(_ask, request, node, upstream, target or request.target, time_limit)
             head = await (_while_it_leads(node, ask) if to is None and repeatable else ask())
             if to is None and head.status == Unavailable.status and not refused:
                 # The wait for this leader may have used the time up, and now it hands over.
@@ -202,19 +202,19 @@ def _only_looks(request: Request) -> bool:
 
 
 async def _ask(
-    request: Request, node: LocalNode, upstream: Upstream, target: str, patience: float
+    request: Request, node: LocalNode, upstream: Upstream, target: str, time_limit: float
 ) -> Head:
     headers: Headers = (
         *end_to_end(tuple(request.headers.items())),
         (FORWARDED, str(node.status.node_id)),
     )
     try:
-        with trio.fail_after(patience) as scope:
+        with trio.fail_after(time_limit) as scope:
             return await upstream.request(
                 request.method,
                 target,
                 headers=headers,
-                body=request.body.renewing(scope, patience),
+                body=request.body.renewing(scope, time_limit),
                 upgrade=request.wants_upgrade,
             )
     except (Broken, trio.TooSlowError) as exc:

@@ -62,7 +62,7 @@ class _Connection:
         return min(self.used_at + IDLE_SECONDS, self.made_at + AGE_SECONDS)
 
     @property
-    def patience(self) -> float:
+    def time_limit(self) -> float:
         return LATE_SECONDS + LATE_ROUND_TRIPS * round_trip(self.stream.transport_stream)
 
     def close(self) -> None:
@@ -167,7 +167,7 @@ async def _answers(connection: _Connection) -> bool:
     """Ping the other node; the connection is closed unless it answers."""
     upstream, answered = Upstream(connection.stream), False
     try:
-        with suppress(Broken), trio.move_on_after(connection.patience):
+        with suppress(Broken), trio.move_on_after(connection.time_limit):
             await upstream.request("GET", "/_ping")
             while await upstream.receive():
                 pass
@@ -233,7 +233,7 @@ class _Call(Reusable):
         async def doubt() -> None:
             """A slow answer is not a lost one: a new connection tells them apart."""
             nonlocal instead
-            await trio.sleep(old.patience)
+            await trio.sleep(old.time_limit)
             try:
                 new = await again()
             except Unavailable as exc:

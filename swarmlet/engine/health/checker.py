@@ -228,9 +228,9 @@ def _is_reaped(state: ContainerState) -> bool:
 
 async def is_ending(supervisor: Supervisor, container: str) -> bool:
     """The kernel kills a container's other processes before it reports the end of the first."""
-    with trio.move_on_after(ENDING_SECONDS) as patience, suppress(NoSuchContainer):
+    with trio.move_on_after(ENDING_SECONDS) as time_limit, suppress(NoSuchContainer):
         await supervisor.wait(container)
-    return not patience.cancelled_caught
+    return not time_limit.cancelled_caught
 
 
 async def ask(
@@ -273,16 +273,20 @@ async def ask(
 
 
 async def run_inside(
-    supervisor: Supervisor, container: str, process: Process, seconds: float, patience: float = 0.0
+    supervisor: Supervisor,
+    container: str,
+    process: Process,
+    seconds: float,
+    time_limit: float = 0.0,
 ) -> tuple[int, str]:
     """Return the exit code of a further *process* in the container, and what it wrote.
 
     After *seconds* it is killed, and the code is -1. The time that it takes to make the process
-    counts only where it exceeds *patience*.
+    counts only where it exceeds *time_limit*.
     """
     output = bytearray()
     session = None
-    with trio.move_on_after(patience + seconds) as scope:
+    with trio.move_on_after(time_limit + seconds) as scope:
         try:
             session = await supervisor.enter(container, process)
         except (RuntimeFailure, SpecError, OSError) as exc:  # OSError: no pipe is left, say
@@ -299,7 +303,7 @@ async def run_inside(
             return status.code, _text_of(output)
     assert scope.cancelled_caught
     if session is None:
-        return 1, f"the command could not be started within {patience + seconds:g} s"
+        return 1, f"the command could not be started within {time_limit + seconds:g} s"
     return -1, _text_of(output)
 
 

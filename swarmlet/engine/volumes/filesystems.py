@@ -84,7 +84,7 @@ async def reach(place: Path) -> None:
 async def _reached(places: set[Path]) -> dict[Path, None]:
     (place,) = places
     with suppress(OSError):  # whoever uses the place says what is wrong with it
-        await _do("reach", place, patience=math.inf)
+        await _do("reach", place, time_limit=math.inf)
     return {}
 
 
@@ -124,8 +124,8 @@ def named(name: str, source: FileSystem) -> str:
     return f"volume {name}: {source.device} ({source.type or 'bind'})"
 
 
-async def _do(what: str, place: Path, *, patience: float = 0.0, **more: Any) -> None:
-    """Have the program do it. Raises OSError; TimeoutError after *patience*, or else TIMEOUT."""
+async def _do(what: str, place: Path, *, time_limit: float = 0.0, **more: Any) -> None:
+    """Have the program do it. Raises OSError; TimeoutError after *time_limit*, or else TIMEOUT."""
     asked = json.dumps({"do": what, "place": str(place), **more}).encode()
     root = str(Path(__file__).parents[3])
     process = await trio.lowlevel.open_process(
@@ -139,7 +139,7 @@ async def _do(what: str, place: Path, *, patience: float = 0.0, **more: Any) -> 
     assert process.stdout is not None
     said = b""
     try:
-        with trio.move_on_after(patience or TIMEOUT) as scope:
+        with trio.move_on_after(time_limit or TIMEOUT) as scope:
             with suppress(trio.BrokenResourceError):  # it died, and says why
                 async with process.stdin:
                     await process.stdin.send_all(asked)

@@ -28,7 +28,7 @@ PAGE_BYTES_MIN = 64 * 1024
 #: Processes at a time that read a page, and that follow. Each takes some megabytes.
 READERS_MAX, FOLLOWERS_MAX = 4, 64
 #: Seconds for a page.
-PATIENCE = 60.0
+TIMEOUT = 60.0
 #: The journal is behind a container that has just ended. It is asked again after so many seconds,
 #: until nothing is new or it was asked so often.
 SETTLING_SECONDS, SETTLING_LOOKS = 0.25, 8
@@ -128,7 +128,7 @@ class _Reader:
         text = b""
         async with _readers, self._run() as process:
             assert process.stdout is not None
-            with trio.move_on_after(PATIENCE):
+            with trio.move_on_after(TIMEOUT):
                 async for data in process.stdout:
                     text += data
                     if len(text) >= self._page_bytes and b"\n" in text:
@@ -175,7 +175,7 @@ class _Reader:
             yield process
         finally:
             process.kill()
-            with trio.move_on_after(PATIENCE) as scope:
+            with trio.move_on_after(TIMEOUT) as scope:
                 scope.shield = True
                 await process.stdout.aclose()
                 await process.wait()

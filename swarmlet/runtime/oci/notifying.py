@@ -42,7 +42,7 @@ PASSED = frozenset(
     )
 )
 #: Seconds for systemd to take a message.
-PATIENCE = 5.0
+TIMEOUT = 5.0
 
 
 def add_socket(document: Any, config: Config, folder: str) -> bool:
@@ -116,7 +116,7 @@ class Relay:
     def _send(self, message: bytes) -> None:
         with warning(self._id), Channel(_socket.SOCK_DGRAM) as outer:
             try:
-                outer.settimeout(PATIENCE)
+                outer.settimeout(TIMEOUT)
                 outer.connect(self._address)
                 outer.send(message)
             except OSError as failure:

@@ -63,14 +63,14 @@ def firewall(
     udp = (data_path_port, *(tunnel_ports(port) if encrypts else ()))
     if os.geteuid() == 0:
         try:
-            named, card = named_links(Naming()), split_parent(address)
-            seen = _look(open_nft(), port, *udp, named=named, card=card)
+            named, interface = named_links(Naming()), split_parent(address)
+            seen = _look(open_nft(), port, *udp, named=named, interface=interface)
             detail, optional = f"{seen.name} lets the swarm pass" if seen.name else detail, True
             if (legacy := _legacy_listings()) is None:
                 detail += "; the rules of iptables-legacy were not read"
             elif legacy and seen.error is None:
                 ports, version = (port, *udp), 6 if ":" in address else 4
-                seen = _look_at_legacy(legacy, ports, version, named=named, card=card)
+                seen = _look_at_legacy(legacy, ports, version, named=named, interface=interface)
                 if any(Table(one).stops("INPUT", Packet()) for one in legacy.values()):
                     detail = "iptables-legacy lets the swarm pass"  # shown if there is no error
         except OSError as failure:
@@ -83,14 +83,14 @@ def firewall(
 def split_parent(address: str) -> str:
     """The interface that has *address*, else that of the way out, else the first; or ""."""
     with suppress(OSError), NetlinkSocket() as sock:
-        cards = {
+        interfaces = {
             own: socket.if_indextoname(index)
             for family in (socket.AF_INET, socket.AF_INET6)
             for index, _, own, _ in netlink.read_addresses(sock, family)
             if not own.is_loopback
         }
-        likely = ip_address(address) if address else None, source_toward(ELSEWHERE), *cards
-        return next((cards[own] for own in likely if own in cards), "")
+        likely = ip_address(address) if address else None, source_toward(ELSEWHERE), *interfaces
+        return next((interfaces[own] for own in likely if own in interfaces), "")
     return ""
 
 
@@ -110,7 +110,9 @@ def _legacy_listings() -> dict[int, str] | None:
     return found
 
 
-def _stopped(table: Table, ports: Sequence[int], *, named: Sequence[str], card: str) -> list[str]:
+def _stopped(
+    table: Table, ports: Sequence[int], *, named: Sequence[str], interface: str
+) -> list[str]:
     """What of the swarm's traffic ends in *table*. Pure.
 
     *ports* are the node's, then those of UDP alone; none for IPv6 if the nodes do not use that.
@@ -119,12 +121,14 @@ def _stopped(table: Table, ports: Sequence[int], *, named: Sequence[str], card: 
     found = [
         f"port {port}/{protocol}"
         for port, protocol in ways
-        if table.stops("INPUT", Packet(protocol=protocol, port=port, comes_by=card))
+        if table.stops("INPUT", Packet(protocol=protocol, port=port, comes_by=interface))
     ]
     names = Naming()
     for link in names.gateway_link, names.ingress_link, *named:
-        inward = Packet(comes_by=card, leaves_by=link, is_translated=True)
-        if any(table.stops("FORWARD", p) for p in (inward, Packet(comes_by=link, leaves_by=card))):
+        inward = Packet(comes_by=interface, leaves_by=link, is_translated=True)
+        if any(
+            table.stops("FORWARD", p) for p in (inward, Packet(comes_by=link, leaves_by=interface))
+        ):
             found.append(f"forwarding for {link if link in named else 'containers'}")
     return list(dict.fromkeys(found))
 
@@ -135,14 +139,14 @@ def _look_at_legacy(
     version: int,
     *,
     named: Sequence[str],
-    card: str,
+    interface: str,
 ) -> _Seen:
     """The nodes reach each other at *ports*, by that *version* of IP. Pure."""
     errors = []
     for of, listing in listings.items():
         table = Table(listing)
-        stopped = _stopped(table, ports if of == version else (), named=named, card=card)
-        if of == 6 and table.stops("INPUT", Packet(comes_by=card, is_translated=True)):
+        stopped = _stopped(table, ports if of == version else (), named=named, interface=interface)
+        if of == 6 and table.stops("INPUT", Packet(comes_by=interface, is_translated=True)):
             stopped.append("clients of published ports")
         if stopped:
             errors.append(f"{LEGACY_PROGRAMS[of]} stops {', '.join(stopped)}")
@@ -150,12 +154,12 @@ def _look_at_legacy(
     return _Seen("ufw" if is_ufw else "", "; ".join(errors) or None)
 
 
-def _look(nft: Nft, port: int, *udp: int, named: Sequence[str], card: str) -> _Seen:
+def _look(nft: Nft, port: int, *udp: int, named: Sequence[str], interface: str) -> _Seen:
     listing = nft("list chains\n")
     chains, zone, outgoing = dropping(listing), "", False
     if "table inet firewalld " in listing:  # its chains accept by default, and end with a reject
         name, rules = "firewalld", nft("list table inet firewalld\n")
-        zone, incoming = _zone_of(rules, card)
+        zone, incoming = _zone_of(rules, interface)
     elif "chain ufw-user-input " in listing and chains:
         name, table = "ufw", nft("list table ip filter\n")
         incoming, sent, rules = (
@@ -190,8 +194,8 @@ def _chains(table: str, names: str) -> str:
     return "".join(re.findall(rf"^\tchain (?:{names}) {{$([\s\S]*?)^\t}}", table, re.MULTILINE))
 
 
-def _zone_of(table: str, card: str) -> tuple[str, str]:
-    """Return the zone of firewalld that *card* has, "" for the default one, and the rules that
+def _zone_of(table: str, interface: str) -> tuple[str, str]:
+    """Return the zone of firewalld that *interface* has, "" for the default one, and the rules that
     other nodes may meet: those of that zone, of policies, and of zones that go by the sender."""
     choices = _chains(table, r"filter_INPUT_(?:ZONES\w*|POLICIES)")  # the second from version 2 on
     ways = re.findall(
@@ -199,7 +203,7 @@ def _zone_of(table: str, card: str) -> tuple[str, str]:
     )
     if not ways:
         return "", _chains(table, r"filter_IN_\S+_(?:pre|allow|post)")
-    own = [(match, zone) for match, zone in ways if f'"{card}"' in match]
+    own = [(match, zone) for match, zone in ways if f'"{interface}"' in match]
     match, zone = (own or ways)[-1]
     zones = "|".join(map(re.escape, (zone, *(other for by, other in ways if "saddr" in by))))
     rules = _chains(table, rf"filter_IN_(?:{re.escape(zone)}|(?:{zones}|policy_\S+)_[a-z]+)")

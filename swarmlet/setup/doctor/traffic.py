@@ -27,7 +27,7 @@ IFREQ_BYTES = 40
 
 
 def examine(group: str) -> list[Finding]:
-    return [*managers(group), *tables(group), *cards(group)]
+    return [*managers(group), *tables(group), *interfaces(group)]
 
 
 def routing(group: str) -> Iterator[Finding]:
@@ -58,17 +58,17 @@ def settings(group: str) -> Iterator[Finding]:
             )
 
 
-def forwarding(group: str, card: str) -> Iterator[Finding]:
-    """Of the node's own *card*. The daemon sees to the switch for all, but not to this one."""
+def forwarding(group: str, interface: str) -> Iterator[Finding]:
+    """Of the node's own *interface*. The daemon sees to the switch for all, but not to this one."""
     with suppress(OSError):
-        own = PROC / "sys/net/ipv4/conf" / card / "forwarding"
-        if card and _sysctl("net.ipv4.ip_forward") and not int(own.read_text()):
+        own = PROC / "sys/net/ipv4/conf" / interface / "forwarding"
+        if interface and _sysctl("net.ipv4.ip_forward") and not int(own.read_text()):
             yield feature(
                 group,
-                f"card {card}",
+                f"interface {interface}",
                 "forwarding is switched off for it",
                 why="outbound traffic of containers, and published ports",
-                fix=f"sysctl -w net/ipv4/conf/{card}/forwarding=1, and see what has set it to 0",
+                fix=f"sysctl -w net/ipv4/conf/{interface}/forwarding=1, and find what set it to 0",
                 optional=True,
             )
 
@@ -134,13 +134,13 @@ def _sysctl(name: str) -> int:
     return int((PROC / "sys" / name.replace(".", "/")).read_text())
 
 
-def cards(group: str) -> Iterator[Finding]:
+def interfaces(group: str) -> Iterator[Finding]:
     for link in sorted(INTERFACES.glob("*/device/driver")):
         name, driver = link.parent.parent.name, link.resolve().name
         if driver in BAD_CHECKSUMS and offloads_checksums(name):
             yield feature(
                 group,
-                f"card {name}",
+                f"interface {name}",
                 f"{driver} computes checksums, which some versions get wrong for VXLAN",
                 why="TCP and UDP between containers on different hosts",
                 fix=f"if only pings get through: `ethtool -K {name} tx off`, at every boot",

@@ -67,11 +67,11 @@ def write_compose(
     written = {writer.short(spec["Name"]): writer.service(spec) for spec in services}
     for spec in services:
         name = writer.short(spec["Name"])
-        for companion in (spec.get("Swarmlet") or {}).get("Containers") or ():
-            own = companion["Name"]
+        for sidecar in (spec.get("Swarmlet") or {}).get("Containers") or ():
+            own = sidecar["Name"]
             # Two pods may have containers of one name, of which a file has one.
             own = free_name(f"{name}-{own}", written) if own in written else own
-            written[own] = writer.companion(companion, spec, name)
+            written[own] = writer.sidecar(sidecar, spec, name)
     document: Document = {"name": stack, "services": written, **writer.sections}
     document = {key: value for key, value in document.items() if value}
     again = read_text(stack, json.dumps(escaped(document)), Findings())
@@ -199,23 +199,23 @@ class _Writer:
             del written["init"]  # as good as not said
         return kept
 
-    def companion(self, companion: Document, spec: Document, service: str) -> Document:
+    def sidecar(self, sidecar: Document, spec: Document, service: str) -> Document:
         """A container beside that of *service*, as a service in its network."""
-        resources = {key: companion.get(key) or {} for key in ("Limits", "Reservations")}
-        restart = {"Condition": companion.get("Restart", "any")}
-        task = {"ContainerSpec": companion["ContainerSpec"], "Resources": resources}
+        resources = {key: sidecar.get(key) or {} for key in ("Limits", "Reservations")}
+        restart = {"Condition": sidecar.get("Restart", "any")}
+        task = {"ContainerSpec": sidecar["ContainerSpec"], "Resources": resources}
         alone = {
-            "Name": companion["Name"],
+            "Name": sidecar["Name"],
             "Labels": {},
             "TaskTemplate": {**task, "RestartPolicy": restart},
             "EndpointSpec": {},
             "Mode": {"Replicated": {"Replicas": 1}},
-            "Swarmlet": companion,
+            "Swarmlet": sidecar,
         }
         mode = f"service:{service}"
         shares = (spec.get("Swarmlet") or {}).get("Shares") or ()
         written = self.service(alone)
-        if companion.get("Init") and restart["Condition"] == "any":
+        if sidecar.get("Init") and restart["Condition"] == "any":
             written["restart"] = "always"
         return {**written, "network_mode": mode, **dict.fromkeys(shares, mode)}
 

@@ -455,8 +455,8 @@ def _files(
             made = _mount(
                 namespace, mount, known_as, pod, claim or (name if known.is_exported else "")
             )
-            saying = (mount, volume.at("persistentVolumeClaim"), known_as.at("nfs"))
-            flags = [spot.at("readOnly").flag() for spot in saying]
+            spots = (mount, volume.at("persistentVolumeClaim"), known_as.at("nfs"))
+            flags = [spot.at("readOnly").flag() for spot in spots]
             written["Mounts"].append(made | ({"ReadOnly": True} if any(flags) else {}))
     return written
 

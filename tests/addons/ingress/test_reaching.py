@@ -12,7 +12,7 @@ from trio.testing import MockClock
 from swarmlet.addons.ingress import proxy
 from swarmlet.addons.ingress.proxy import Ingress
 from swarmlet.addons.ingress.sni import Handshakes
-from swarmlet.addons.ingress.table import FRESH_SECONDS, PATIENCE_SECONDS, Table
+from swarmlet.addons.ingress.table import FRESH_SECONDS, TIMEOUT_SECONDS, Table
 from swarmlet.client.asyncclient import AVOID_SECONDS, Connector, Daemon
 from swarmlet.client.sync import Refused
 from swarmlet.http.exchange import Body, Headers, Query, Relayed, Request, Send
@@ -110,7 +110,7 @@ async def test_requests_go_on_without_a_leader(site: Site, autojump_clock: MockC
     await site.post()
     site.has_leader = False
     await trio.sleep(FRESH_SECONDS)
-    assert await site.post_at_once(3) == [(200, PATIENCE_SECONDS)] * 3
+    assert await site.post_at_once(3) == [(200, TIMEOUT_SECONDS)] * 3
     for _ in range(3 * int(LOSS_SECONDS)):
         await trio.sleep(1)
         assert await site.post() == (200, 0)

@@ -30,7 +30,7 @@ from tests.seeds import run_seed
 
 Server = Callable[[trio.SocketStream], Awaitable[None]]
 
-PATIENCE = 20.0
+TIMEOUT = 20.0
 PATH = b"/function/web"
 LABELS = {"com.openfaas.function": "web", "swarmlet.routes": "shop.example.com/function"}
 SERVICE = {
@@ -97,7 +97,7 @@ async def serving(kind: str, server: Server) -> AsyncIterator[Swarm]:
         listeners = await nursery.start(partial(trio.serve_tcp, swarm.serve, 0, host="127.0.0.1"))
         swarm.port = listeners[0].socket.getsockname()[1]
         swarm.front = await nursery.start(serve_http, "127.0.0.1", 0, respond)
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             yield swarm
         nursery.cancel_scope.cancel()
     for stream in swarm.made:  # some are kept for a next request
@@ -281,7 +281,7 @@ async def keeping(stream: trio.SocketStream) -> None:
 
 @both
 async def test_requests_share_a_connection(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reverseproxy, "IDLE_SECONDS", PATIENCE)
+    monkeypatch.setattr(reverseproxy, "IDLE_SECONDS", TIMEOUT)
     async with serving(kind, keeping) as swarm:
         for _ in range(5):
             assert (await swarm.exchange(request())).endswith(b"ok")
@@ -300,8 +300,8 @@ def one_at_a_time() -> Server:
 
 
 async def test_a_kept_connection_does_not_hold_up_a_post(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reverseproxy, "IDLE_SECONDS", 2 * PATIENCE)
-    monkeypatch.setattr(reverseproxy, "LATE_SECONDS", 2 * PATIENCE)
+    monkeypatch.setattr(reverseproxy, "IDLE_SECONDS", 2 * TIMEOUT)
+    monkeypatch.setattr(reverseproxy, "LATE_SECONDS", 2 * TIMEOUT)
     async with serving("ingress", one_at_a_time()) as swarm:
         for method in (b"GET", b"POST", b"POST", b"GET"):
             assert (await swarm.exchange(request(method=method))).endswith(b"ok")
@@ -315,7 +315,7 @@ async def test_kept_connections_make_way_for_those_that_wait(
     kind: str, clients: int, late: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A browser asks for several files at once."""
-    monkeypatch.setattr(reverseproxy, "IDLE_SECONDS", 2 * PATIENCE)
+    monkeypatch.setattr(reverseproxy, "IDLE_SECONDS", 2 * TIMEOUT)
     monkeypatch.setattr(reverseproxy, "LATE_SECONDS", late)
     serve = one_at_a_time()
 
@@ -330,7 +330,7 @@ async def test_kept_connections_make_way_for_those_that_wait(
         async with trio.open_nursery() as nursery:
             for _ in range(clients):
                 nursery.start_soon(ask)
-        monkeypatch.setattr(reverseproxy, "LATE_SECONDS", PATIENCE)
+        monkeypatch.setattr(reverseproxy, "LATE_SECONDS", TIMEOUT)
         for _ in range(3):
             await ask()
         assert len(swarm.made) <= clients + 1, "with nobody waiting they are kept again"
@@ -358,7 +358,7 @@ async def test_no_client_gets_what_a_server_said_after_another_answer(kind: str)
 async def test_a_server_may_close_a_kept_connection_at_any_time(
     method: bytes, times: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reverseproxy, "IDLE_SECONDS", PATIENCE)
+    monkeypatch.setattr(reverseproxy, "IDLE_SECONDS", TIMEOUT)
     heard: list[bytes] = []
 
     async def once(stream: trio.SocketStream) -> None:
