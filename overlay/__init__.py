@@ -56,7 +56,7 @@ backend's namespace the frame's source MAC tells which host it came in by; that 
 connection's mark, answers carry the mark, a rule routes marked packets through that host's ingress
 address, and there the translation is undone. Masqueraded are only clients that would else talk to
 themselves: the host's loopback addresses, and tasks that use their own host's port. Where the
-ingress network has IPv6, clients of IPv6 take the same way (mesh.py).
+ingress network has IPv6, IPv6 clients take the same way (mesh.py).
 
 Invariants
 ==========
@@ -98,9 +98,9 @@ Where we differ
 What is left out
 ================
 
-Clients of IPv6 for servers of IPv4: a program answers (Topology.redirects). One bandwidth for all
+IPv6 clients for IPv4 servers: a program answers (Topology.redirects). One bandwidth for all
 interfaces of a sandbox together (each has its own token bucket, shaping.py: the sum would take an
-ifb). Forwarding is switched on, as by Docker, that of IPv6 where a network needs it, and given back
+ifb). Forwarding is switched on, as by Docker, the IPv6 one where a network needs it, and given back
 by remove_all() unless another program needs it; a host that did not forward before
 does not become a router (forwarding.py). Where a Docker has shut the FORWARD chain, our interfaces
 pass by its chain for others (dockeruser.py); any other firewall that drops by default must be told
@@ -121,7 +121,7 @@ Tasks with IPv6 have it beside IPv4, on the same interfaces: virtual IPs (in a s
 way out under the host's address, and answers for neighbours are the same.
 
 A network with VNI 0 stays on this host: the same bridge, without a VXLAN device. Its members may
-have an address of IPv6, too, and they and the host reach each other: by the network's *link*, or
+have an IPv6 address, too, and they and the host reach each other: by the network's *link*, or
 without one by the gateway's. Then a veth joins the two bridges for members that set their own
 routes, so that they find the network's gateway on the network's own interface, too.
 

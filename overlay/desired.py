@@ -269,7 +269,7 @@ class _Builder:
         gateway_ipv6 = topology.gateway_ipv6
         if topology.forwards_ipv6:
             yield Sysctl(HOST, FORWARDING_6, "1")
-        # The switch stays on when the last sandbox of IPv6 has gone.
+        # The switch stays on when the last IPv6 sandbox has gone.
         has_ipv6 = topology.forwards_ipv6 or apart_6 or internal.has_ipv6(topology)
         if topology.redirects or has_ipv6 or topology.underlay.address.version == 6:
             chains = host_ruleset_6(topology, names, mtu_bytes, tracks_vxlan=tracks)
@@ -385,7 +385,7 @@ class _Builder:
             namespace=namespace, name=device, learning=False, flood=True, locked=False
         )
         if proxy and any(subnet.version == 6 for subnet in network.subnets):
-            # Only so it answers for neighbours of IPv6. It needs no address of its own.
+            # Only so it answers for IPv6 neighbours. It needs no address of its own.
             yield wiring.sysctl_of(namespace, device, "ipv6", "addr_gen_mode", "1")
             yield wiring.sysctl_of(namespace, device, "ipv6", "disable_ipv6", "0")
         remote: dict[str, IPAddress] = {}

@@ -123,7 +123,7 @@ def _chains(nft: Nft, table: str, links: str, named: Sequence[str] = ()) -> list
 
 
 def shut_to_ipv6(nft: Nft, links: str) -> list[str]:
-    """Return the chains that seem to drop what is forwarded by IPv6 to interfaces called *links*.
+    """Return the chains that seem to drop what is forwarded over IPv6 to interfaces called *links*.
 
     They drop by default, and no rule of their table is about those or about what is translated.
     """

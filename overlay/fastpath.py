@@ -83,7 +83,7 @@ EDITION = "swl_shortcut_2"
 PORTS_MAX = REMOTE_MAX = 1024
 ENTRIES_MAX = PORTS_MAX + REMOTE_MAX
 MAC_BYTES = 6
-#: Where a frame of IPv4 without options has its version and length, its protocol, and the port
+#: Where an IPv4 frame without options has its version and length, its protocol, and the port
 #: that it goes to; and what the first is.
 AT_VERSION, AT_PROTOCOL, AT_PORT, HEAD_BYTES, PLAIN_IPV4 = 14, 23, 36, 38, 0x45
 #: What the table has for a MAC: the index of its port, and flags.

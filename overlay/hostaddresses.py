@@ -73,7 +73,7 @@ def read_own_subnet(naming: Naming) -> IPNetwork | None:
 
 
 def read_links_ipv6(naming: Naming) -> frozenset[HostPrefix]:
-    """Return the subnets of IPv6 in which this host has an address."""
+    """Return the IPv6 subnets in which this host has an address."""
     with NetlinkSocket() as sock:
         names = _links_of_others(sock, naming)
         return frozenset(
@@ -84,7 +84,7 @@ def read_links_ipv6(naming: Naming) -> frozenset[HostPrefix]:
 
 
 def read_ipv6_beside(address: IPAddress) -> IPAddress | None:
-    """Return an address of IPv6 of the interface that has *address*, of IPv4."""
+    """Return an IPv6 address of the interface that has *address*, of IPv4."""
     with NetlinkSocket() as sock:
         indexes = {index for index, _, own, _ in netlink.read_addresses(sock) if own == address}
         found = netlink.read_addresses(sock, AF_INET6)
@@ -130,7 +130,7 @@ def _is_place(subnet: IPNetwork) -> bool:
 # listed, but the host takes no packet for it.
 
 
-#: Seconds before each look. A new address of IPv6 gets its route from a worker of the kernel.
+#: Seconds before each look. A new IPv6 address gets its route from a worker of the kernel.
 PAUSES = (0.0, 0.01, 0.05, 0.2)
 
 

@@ -1,7 +1,7 @@
 """The permanent bridges in the host's namespace, and the indexes of new interfaces.
 
-Users put a card or a tunnel into one before the first container runs, so the reconciler neither
-makes nor removes them. Sync; works in the namespace of the calling thread.
+Users put an interface or a tunnel into one before the first container runs, so the reconciler
+neither makes nor removes them. Sync; works in the namespace of the calling thread.
 """
 
 from __future__ import annotations

@@ -212,8 +212,8 @@ class Pass:
     def _lost(self, desired: Collection[Resource]) -> set[Resource]:
         """Return what is wanted on interfaces of the host that it has not got now.
 
-        As if it were there: nothing can be done until such a card is back, and nothing else has to
-        wait for it. So it is with a VLAN that the host has by itself.
+        As if it were there: nothing can be done until such an interface is back, and nothing else
+        has to wait for it. So it is with a VLAN that the host has by itself.
         """
         wanted = [resource for resource in desired if isinstance(resource, Sublink)]
         here = netlink.read_links(self._visits.socket(HOST), HOST) if wanted else {}
@@ -508,7 +508,7 @@ class Pass:
         refill = namespace == HOST
         with suppress(OSError):  # either way the table gets what it should have
             refill = refill and nftables.has_others(self._naming.prefix)
-        is_ipv4 = table == self._naming.table  # no client came by IPv6 before there were zones
+        is_ipv4 = table == self._naming.table  # no client came over IPv6 before there were zones
         first = step_to_zones(known, chains) if is_ipv4 else None
         made = nftables.replace(nft, table, first or chains, known, refill=refill)
         made = flush.from_the_start(made)

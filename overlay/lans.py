@@ -54,7 +54,7 @@ def way_out(
 def addresses(
     sandbox: Sandbox, networks: Mapping[NetworkId, Network]
 ) -> dict[IPNetwork, IPAddress]:
-    """Return the subnets of IPv4 of its LANs, each with the address that it sends from there."""
+    """Return the IPv4 subnets of its LANs, each with the address that it sends from there."""
     return {
         networks[one.network].subnet_of(one.address): one.address
         for one in reversed(sandbox.attachments)  # of two on one LAN, the first has the route

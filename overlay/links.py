@@ -213,7 +213,7 @@ def own_settings(
 ) -> Iterator[Resource]:
     """What its user asks of an interface; it takes the place of what was said before.
 
-    A link-local address of IPv6 needs no subnet, so it turns IPv6 on where the network has none.
+    A link-local IPv6 address needs no subnet, so it turns IPv6 on where the network has none.
     But the kernel has no IPv6 on an interface with a small MTU.
     """
     link_local = [a for a in port.link_local if a.version == 4 or mtu_bytes >= IPV6_MTU_BYTES_MIN]

@@ -138,7 +138,7 @@ def entry_chains(
     apart = portconflicts.rules(f'"{interface}"', care if marks else Care.NONE, version)
     # Services that share nothing but having a published port must not meet here.
     strangers = f"{marked} != {MARK_BASE:#x} drop"
-    # No router cuts a datagram of IPv6 into fragments, so the route that answers really take has to
+    # No router cuts an IPv6 datagram into fragments, so the route that answers really take has to
     # learn of a narrow path. The kernel finds it by the error's mark (fwmark_reflect).
     narrow = ("icmpv6 type packet-too-big meta mark set ct mark",) if version == 6 else ()
     answer = f"ct direction reply {marked} == {MARK_BASE:#x}"

@@ -19,7 +19,7 @@ def reason(folder: Path = FOLDER, release: str = "") -> str:
     """Return what to do so that the kernel finds its modules, or "" if they are where they belong.
 
     An upgrade removes those of the kernel that still runs. A kernel that has all built in has no
-    folder at all.
+    directory at all.
     """
     release = release or os.uname().release
     if (folder / release).is_dir() or not folder.is_dir() or not any(folder.iterdir()):

@@ -4,7 +4,7 @@ A firewall that is loaded again (`nft flush ruleset`, firewalld, ufw) takes our 
 Docker that starts shuts the way for others. Published ports must not be dead until the next look.
 A first firewall may ask for the state of packets that were not tracked before.
 Nor may packets be too large until then, when one of the host's own interfaces gets another MTU, nor
-containers be off their LAN, when its card is plugged in again.
+containers be off their LAN, when its interface is plugged in again.
 
 Sync, but for waiting. The sockets stay in the namespace that their thread was in when it made them.
 """
@@ -273,7 +273,7 @@ class Monitor:
             return False
         if is_ours:
             return now != before or not flags & IFF_UP
-        has_come = is_new or name != before.name  # udev renames a card a moment later
+        has_come = is_new or name != before.name  # udev renames an interface a moment later
         return now.mtu_bytes != before.mtu_bytes or (has_come and self._is_parent(name))
 
     def _concerns_rules(self, kind: int, body: bytes) -> bool:

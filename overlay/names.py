@@ -163,7 +163,7 @@ def _seen_by(
     def rank(attachment: Attachment) -> tuple[int | str, ...]:
         network = known[attachment.network]
         is_local, lacks_ipv6 = not network.vni, not network.subnet_ipv6
-        lacks_ipv4 = network.subnet.version == 6  # it would hide a name from programs of IPv4
+        lacks_ipv4 = network.subnet.version == 6  # it would hide a name from IPv4 programs
         return (
             is_local,
             -attachment.priority,

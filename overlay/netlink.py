@@ -203,7 +203,7 @@ def read_addresses(
 ) -> Iterator[tuple[int, int, IPAddress, IPAddress]]:
     """Return of each address its link's index, its prefix length, itself and the other end.
 
-    On a link of more than two the other end is the address itself. Those of IPv6 that mean
+    On a link of more than two the other end is the address itself. The IPv6 ones that mean
     something on their link only are left out; with *link_local* only the kernel's own, which lack
     the flag that we set.
     """

@@ -2,7 +2,7 @@
 
 A new namespace takes net.ipv4.ip_forward from the machine's first one, where it is on. So anybody
 with a packet socket could send through a web server to the database behind it. The sysctl stays as
-it is: users set it, and programs that expect Docker look at it. That of IPv6 is not inherited.
+it is: users set it, and programs that expect Docker look at it. The IPv6 one is not inherited.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ SILENT_SECONDS = 5 * 86_400
 #: Longer than a socket is in TIME_WAIT (60), and shorter than conntrack keeps its port free (120).
 ENDED_SECONDS = 90
 _ZONELESS = "zoneless"
-#: Errors that quote a packet of TCP, UDP or SCTP, or a fragment of IPv6 (44).
+#: Errors that quote a packet of TCP, UDP or SCTP, or an IPv6 fragment (44).
 _ERRORS = {
     4: "icmp type { destination-unreachable, time-exceeded } @th,136,8 { 6, 17, 132 }",
     6: "icmpv6 type { destination-unreachable, packet-too-big, time-exceeded } "

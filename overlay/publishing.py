@@ -37,7 +37,7 @@ from overlay.topology import (
 RELAY = "127.0.0.6"
 #: The same for one that is published at all addresses. At 127.0.0.1 the port may be a container's.
 RELAY_OF_ALL = "127.0.0.7"
-#: So many ports of a protocol have a rule each for clients of IPv6; more share a map.
+#: So many ports of a protocol have a rule each for IPv6 clients; more share a map.
 REDIRECT_RULES_MAX = 32
 
 _Where: TypeAlias = tuple[Protocol, int, IPNetwork | None, str | None]
@@ -161,7 +161,7 @@ def _ranges(
 
 
 def mesh_ports_6(topology: Topology) -> list[PortRange]:
-    """Return the mesh's ports whose clients of IPv6 the kernel takes to backends, each alone."""
+    """Return the mesh's ports whose IPv6 clients the kernel takes to backends, each alone."""
     if not topology.enters_by_ipv6:
         return []
     ports: dict[_Where, list[Backend]] = {}
@@ -181,7 +181,7 @@ def mesh_ports_6(topology: Topology) -> list[PortRange]:
 def kept_by_programs(topology: Topology, version: int) -> tuple[str, ...]:
     """Return what matches connections to ports that programs of this host have themselves.
 
-    One that a program has at all addresses of IPv6 has no redirect, and needs no rule there.
+    One that a program has at all IPv6 addresses has no redirect, and needs no rule there.
     """
     kept = [one for one in topology.listeners if (one.protocol.value, one.port) in topology.ports]
     everywhere = [_port_of(one) for one in kept if one.address is None and version == 4]
@@ -293,7 +293,7 @@ def span(first: int, last: int) -> str:
 
 
 def redirect_rules(redirects: Sequence[Redirect]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the rules that take clients of IPv6 to what answers them, and those that close all
+    """Return the rules that take IPv6 clients to what answers them, and those that close all
     other ways there. Pure."""
     # Only what is for this host: a sandbox's connection to that port of another passes here, too.
     local = "fib daddr type local"
@@ -324,15 +324,15 @@ def redirect_rules(redirects: Sequence[Redirect]) -> tuple[tuple[str, ...], tupl
             # A packet that finds the map empty, as a port comes or goes, is sent again.
             rules += [f"{match} redirect to :{port} map {{ {pairs} }}", f"{match} drop"]
         # Not answers: while no daemon runs, the kernel may draw these ports for the host's clients.
-        proxy_ports = _set_of(one.to for one in own)
-        guards.append(f"{port} {proxy_ports} ct direction original ct status ! dnat drop")
+        proxied_ports = _set_of(one.to for one in own)
+        guards.append(f"{port} {proxied_ports} ct direction original ct status ! dnat drop")
     return tuple(rules), tuple(guards)
 
 
 def onward_rules(
     redirects: Sequence[Redirect], link: str, mesh: Iterable[PortRange] = ()
 ) -> Iterator[str]:
-    """Return the rules that take clients of IPv6 straight to sandboxes: to this host's, which are
+    """Return the rules that take IPv6 clients straight to sandboxes: to this host's, which are
     behind *link*, and to the chains of the *mesh*'s ports."""
     # Answers to a link-local address, or to another sandbox, would not find the way back.
     from_afar = f"iifname != {link} ip6 saddr != fe80::/10 fib daddr type local"

@@ -234,7 +234,7 @@ def not_a_router(
     if routed is None:
         return ()
     family, rules = FAMILY[version], list[str]()
-    # Containers on a bridge or a card of the host's own may have the host as their router.
+    # Containers on a bridge or an interface of the host's own may have the host as their router.
     lans = {network.id: network.parent for network in topology.networks if network.parent}
     members = {
         f'"{lans[one.network]}" . {one.addresses[version]}'
@@ -272,7 +272,7 @@ def host_ruleset_6(
     """Return the table for IPv6 there: published ports, the only way to what answers them, and the
     way out of sandboxes.
 
-    Where the hosts reach each other by IPv6, it drops foreign VXLAN frames, too.
+    Where the hosts reach each other over IPv6, it drops foreign VXLAN frames, too.
     """
     rules, answering = redirect_rules(topology.redirects)
     kept = [f"{match} return" for match in kept_by_programs(topology, 6)]
@@ -309,7 +309,7 @@ def host_ruleset_6(
 
 
 def _way_in_6(mesh: HostRules, naming: Naming, guard: tuple[str, ...]) -> Iterator[Chain]:
-    """Apart from the way out, which a host without sandboxes of IPv6 does not have."""
+    """Apart from the way out, which a host without IPv6 sandboxes does not have."""
     ingress = f'"{naming.ingress_link}"'
     yield mesh.refusals
     yield Chain("handshake", mesh.handshake)

@@ -100,7 +100,7 @@ class SavedSettings:
         needed = _masqueraded() if saved else set()
         owed = {name: saved.pop(name) for name in [*saved] if name.split("/")[0] in needed}
         for name, value in saved.items():
-            with suppress(FileNotFoundError):  # a card's that is gone
+            with suppress(FileNotFoundError):  # an interface's that is gone
                 (PROC_SYS_NET / name).write_text(value)
         for version, links in routed.items():
             self._leave_guard(version, links if FORWARDING[version] in owed else None)
@@ -123,7 +123,7 @@ class SavedSettings:
             logger.warning("guard of forwarding not changed table=%r reason=%s", table, exc)
 
     def keep_advertised_routes(self) -> None:
-        """Let the host's cards go on listening to routers, if it forwards IPv6 only for us.
+        """Let the host's interfaces go on listening to routers, if it forwards IPv6 only for us.
 
         A host that forwards stops that, and drops its default route, unless accept_ra is 2.
         """
@@ -134,7 +134,7 @@ class SavedSettings:
         if listening:
             self._write(saved | listening)
         for name in listening:
-            with suppress(FileNotFoundError):  # a card's that is gone
+            with suppress(FileNotFoundError):  # an interface's that is gone
                 (PROC_SYS_NET / name).write_text("2")
 
     def _read(self) -> dict[str, str]:
@@ -172,6 +172,6 @@ def _present(name: str, ours: Container[str]) -> dict[str, str]:
 def _values(*patterns: str) -> dict[str, str]:
     found = {}
     for path in (path for pattern in patterns for path in PROC_SYS_NET.glob(pattern)):
-        with suppress(FileNotFoundError):  # a card's that is gone
+        with suppress(FileNotFoundError):  # an interface's that is gone
             found[str(path.relative_to(PROC_SYS_NET))] = path.read_text().strip()
     return found

@@ -150,7 +150,7 @@ def _read_tables(protocol: Protocol) -> Iterator[Socket]:
 def parse_table(table: Iterable[str], protocol: Protocol) -> Iterator[Socket]:
     """Read lines of /proc/net/tcp, udp, tcp6 or udp6 (proc_net_tcp.txt).
 
-    They do not say whether a socket of IPv6 refuses IPv4 clients: it is taken not to.
+    They do not say whether an IPv6 socket refuses IPv4 clients: it is taken not to.
     """
     lines = iter(table)
     next(lines, None)

@@ -107,7 +107,7 @@ class Survivors:
     changed: frozenset[IPAddress] | None = None
     #: Addresses on this host that no balancer chooses, and whose flows go on.
     staying: frozenset[IPAddress] = frozenset()
-    #: Ports of UDP whose clients of IPv6 go straight to a sandbox, with its address and port.
+    #: Ports of UDP whose IPv6 clients go straight to a sandbox, with its address and port.
     onward: frozenset[tuple[int, IPAddress, int]] = frozenset()
     switches: frozenset[Switch] = frozenset()
     #: All of them if one has closed: the address behind it may be another sandbox's already.

@@ -15,8 +15,8 @@ VALUE_BYTES = 4096
 def read(root: Path, names: Iterable[str]) -> list[str | None]:
     """Return the value of each below *root*; None where there is none. Raises OSError.
 
-    To find a folder such as ipv4/conf, the kernel goes through those of all namespaces. So each is
-    opened once: a host has some sysctls for each of its networks.
+    To find a directory such as ipv4/conf, the kernel goes through those of all namespaces. So each
+    is opened once: a host has some sysctls for each of its networks.
     """
     with ExitStack() as stack:
 

@@ -2,7 +2,7 @@
 
 Pure. A Topology is complete: what it does not name must not exist on this host. All
 values are checked when they are made, because ids become file names and texts become
-nft rules. A topology comes from the cluster's store; this is the door it comes in by.
+nft rules. A topology comes from the cluster's store; this module checks it on arrival.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _DISABLE_IPV6 = "ipv6/conf", "disable_ipv6"
 _MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 #: As the kernel's dev_valid_name(), minus what would need quoting in a rule.
 _INTERFACE = re.compile(r"[A-Za-z0-9_.-]{1,15}")
-#: Where /proc/sys/net has folders for each interface, and what their files are called.
+#: Where /proc/sys/net has directories for each interface, and what their files are called.
 _SETTINGS = re.compile(r"(ipv4|ipv6)/(conf|neigh)|mpls/conf")
 _SETTING = re.compile(r"[a-z0-9_]{1,60}")
 
@@ -174,7 +174,7 @@ class Opening:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Redirect:
-    """A published port for clients of IPv6: what listens at *to* on this host answers them.
+    """A published port for IPv6 clients: what listens at *to* on this host answers them.
 
     The port itself is not listened on: a program of the host may come and want it. While it
     *is_closed* new clients are refused, and those that have a connection keep it. With *onward*,
@@ -193,7 +193,7 @@ class Redirect:
 class Listener:
     """A port that a program of the host itself has, at *address* or (None) at all of its addresses.
 
-    Whatever is published there does not take it away. `::` is all addresses of IPv6 alone.
+    Whatever is published there does not take it away. `::` is all IPv6 addresses alone.
     """
 
     protocol: Protocol
@@ -207,7 +207,7 @@ VXLAN_PORT = 4789
 WAY_OUT = "gw0"
 #: What VXLAN adds to a frame: IPv4 20, UDP 8, VXLAN 8, inner Ethernet 14.
 VXLAN_OVERHEAD_BYTES = 50
-#: The header of IPv6 is longer, where the hosts reach each other by that.
+#: The IPv6 header is longer, where the hosts reach each other by that.
 IPV6_EXTRA_BYTES = 20
 #: What WireGuard adds to a packet: IPv6 40 or IPv4 20, UDP 8, its own header and tag 32.
 WIREGUARD_OVERHEAD_BYTES = 80
@@ -243,8 +243,8 @@ class Underlay:
     def keeps_checksums(self) -> bool:
         """Whether VXLAN's own checksum survives the way; the frames inside have theirs anyway.
 
-        Linux corrupts it when it does NAT on a packet whose inner checksum is left to the card, as
-        on the host of a virtual machine. IPv6 requires it.
+        Linux corrupts it when it does NAT on a packet whose inner checksum is left to the
+        interface, as on the host of a virtual machine. IPv6 requires it.
         """
         return self.local_address is None or self.local_address.version == 6
 
@@ -352,7 +352,7 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Attachment:
-    """A sandbox's interface on an overlay network, with an address of IPv4, of IPv6, or of both.
+    """A sandbox's interface on an overlay network, with an IPv4 address, of IPv6, or of both.
 
     *link_local* are addresses that it has besides, for who is on the same link. The network with
     the highest *priority* is the way out, and is asked for names first.
@@ -543,7 +543,7 @@ class Topology:
     """Everything that this host's network must be, now.
 
     *gateway* is the subnet between this host and its sandboxes; the host has its first
-    address. So it is with *gateway_ipv6*, for sandboxes that go out by IPv6, too. *masked*
+    address. So it is with *gateway_ipv6*, for sandboxes that go out over IPv6, too. *masked*
     holds the VTEPs of hosts that do not answer: their backends leave every map and every name
     at once, and come back when the VTEP is unmasked. This host's own VTEP is never masked.
     *tunnels* has the address in the tunnel of each VTEP whose key is known.
@@ -640,7 +640,7 @@ class Topology:
 
     @property
     def enters_by_ipv6(self) -> bool:
-        """Whether this host can take clients of IPv6 into the ingress network."""
+        """Whether this host can take IPv6 clients into the ingress network."""
         return self.has_ipv6 and self.own_ingress is not None and 6 in self.ingress_subnets
 
     @property

@@ -26,18 +26,19 @@ The life of a command
         of its command.
 
 The files, from the inside out
-    messages quorum membership progress reads trace config       the vocabulary and its rules,
-    values                                                       ... and how its values are made
-    outline log                                                  the log, as far as it is in memory
-    comparing replication heartbeats elections core              the core: pure, no clock, no I/O
-    distances                                                    ... and its timeout on long lines
-    walframes records entryindex                                   what the disk holds, and where
-    disk wal scan snapshots boot repair                          the disk, for one worker thread
-    kernelsync                                                   ... or, to sync a file, for none
-    patience proposals asking appending applying fetching        the shell, under Trio, ...
-    outbox laggards transfers incoming resealing offload loglines
-    driver replica                                               ... and what callers see of it
-    machine                                                      what the outside must provide
+    messages config values trace              IDs, entries, messages and settings
+    quorum membership progress reads          majorities, and what a leader tracks
+    log outline                               the log in memory
+    core elections replication heartbeats     the pure core, without a clock or I/O
+    consistency distances                     comparing state machines; timeouts on slow links
+    walframes records entryindex              the formats on disk
+    disk wal scan snapshots boot repair       reading and writing them, in one worker thread
+    kernelsync offload                        keeping the event loop from blocking
+    proposals readrequests deadlines          callers that wait for an answer
+    appending applying fetching batching      the jobs of the Trio driver
+    transfers resealing loglines              snapshots to other servers, key changes, logging
+    driver replica                            the driver, and the interface for callers
+    machine                                   what the caller must provide
 
 What always holds (paper, figure 3), and where it is made so
     -   One leader a term: a vote is on disk before it is sent (Ready.after_sync), and a server

@@ -41,7 +41,7 @@ class Compat:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """The knobs. LAN is the default, EDGE and WAN stand below.
+    """The settings. LAN is the default, EDGE and WAN stand below.
 
     An election takes place after *election_ticks* to twice that without a leader: a few
     heartbeats may be lost or late before anyone suspects. Heartbeats are what an idle cluster
@@ -89,7 +89,7 @@ class Config:
 #: Three heartbeats before anyone suspects. They come over TCP: what is lost comes late, and what
 #: comes from a process that is gone is refused, which tells the follower at once.
 LAN = Config(heartbeat_ticks=3, snapshot_ticks_max=200)
-#: Small boxes with slow cards: fewer wake-ups still, and the patience that an fsync of half a
+#: Small boxes with slow cards: fewer wake-ups still, and the timeout that an fsync of half a
 #: second needs.
 EDGE = Config(
     tick=0.25,
@@ -98,7 +98,7 @@ EDGE = Config(
     message_bytes_max=256 << 10,
     snapshot_bytes_per_second=3 << 20,
 )
-#: Voters in several places: three times the patience, small messages on slow links.
+#: Voters in several places: three times the timeout, small messages on slow links.
 WAN = Config(
     tick=0.3,
     snapshot_ticks_max=200,

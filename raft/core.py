@@ -1,4 +1,4 @@
-"""The Raft core of one server: its doors, proposals, membership, and Ready.
+"""The Raft core of one server: its entry points, proposals, membership, and Ready.
 
 Pure: no clock, no disk, no socket, no chance of its own. The shell calls tick(), step() and the
 methods that ask for something, then takes ready() and does what it says. Below this file,
@@ -81,7 +81,7 @@ class Raft(Elections):
     """One server of a cluster.
 
     Args:
-        config: the knobs.
+        config: the settings.
         server: this server; never 0.
         storage: its stable log; the core only reads it.
         hard_state: what storage holds besides the log.

@@ -1,4 +1,4 @@
-"""The one door to the disk: every durable write of a server goes through a DurableDir.
+"""The only access to the disk: every durable write of a server goes through a DurableDir.
 
 Sync: call it in one worker thread at a time. What holds when a call returns:
 

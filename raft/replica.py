@@ -64,7 +64,7 @@ class Replica(Driver):
         keys: what seals them.
         machine: the replicated state.
         transport: carries messages to the other servers.
-        config: the knobs; a preset of raft.config.
+        config: the settings; a preset of raft.config.
         rng: source of every random choice.
         cluster: 16 bytes that name the cluster.
         disk: takes the place of *directory*, for tests.

@@ -55,7 +55,7 @@ class Replication:
     """The state that both halves share, and what is done about logs.
 
     Args:
-        config: the knobs.
+        config: the settings.
         server: this server.
         storage: the stable log.
         rng: source of every random choice, so that a seed replays a run.

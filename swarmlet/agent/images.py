@@ -484,7 +484,7 @@ class Images:
         return False
 
     async def _fetch_from_nodes(self, name: str, digest: str) -> bool:
-        """Return whether a node had it whole: perhaps this one, on its registry's shelf."""
+        """Return whether a node had it whole: perhaps this one, in its built-in registry."""
         sources = self.sources_of(self._holders(digest))
         if sources or self.store.has(Digest(digest)):
             with suppress(BlobNotFound):

@@ -4,13 +4,13 @@ Pure. A server needs a moment from its start until it listens, and refuses clien
 it meanwhile. So load balancers wait until the ports that its service publishes are listened on, or
 one that its image exposes. Where neither names a port, they wait until the task listens on as many
 as the service's other tasks do: the number alone, since ports may be chosen by chance or change
-with an update. Some programs never listen, or not on all of them: patience has an end.
+with an update. Some programs never listen, or not on all of them: the wait is limited.
 Ports of SCTP count as those of TCP.
 
 UDP ports say less. Telephone exchanges open theirs for each call, and web servers publish one for
 QUIC without using it. So one of them is enough, and only where no TCP port says as much.
 
-Many servers have a socket for each version of IP, and some open that of IPv6 first. So a port that
+Many servers have a socket for each version of IP, and some open the IPv6 one first. So a port that
 takes IPv6 alone counts only when it has stayed so for a while.
 """
 

@@ -116,7 +116,7 @@ class UserNews:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """The value of a knob of gossip, as users write it, and where it comes from."""
+    """The value of a setting of gossip, as users write it, and where it comes from."""
 
     knob: str
     value: str

@@ -22,10 +22,10 @@ What always holds
     - A step's key is made of all that it depends on, and of nothing else: no time of a file.
     - A layer is in the store whole and durable before a later step builds on it.
     - Secrets are in memory, in the container's own file system, and in no key.
-    - Nothing of a build outlives it but finished steps, the folders of its caches, and for two
+    - Nothing of a build outlives it but finished steps, the directories of its caches, and for two
       minutes its idle process; what a crash leaves is removed by the next one. The client's end is
       the build's.
-    - Dockerfiles and contexts are a stranger's: sizes have bounds, paths lead nowhere outside of
+    - Dockerfiles and contexts are untrusted: sizes have bounds, paths lead nowhere outside of
       their roots, and each error names line and column.
 
 Where we differ from BuildKit

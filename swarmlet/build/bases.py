@@ -1,7 +1,7 @@
 """Resolves the images and named contexts that a Dockerfile refers to: FROM, COPY --from, mounts.
 
 Trio. A name is an image of this node or of a registry, for the platform of its stage, or what the
-user has given with `--build-context NAME=…`: another image, an OCI layout, or a folder.
+user has given with `--build-context NAME=…`: another image, an OCI layout, or a directory.
 """
 
 from __future__ import annotations
@@ -152,7 +152,7 @@ class Bases:
         target = await store.find(digest, tag or "latest")
         return await self._images.fetch_for(platform, target.digest, store)
 
-    # Folders.
+    # Directories.
 
     async def _bring(self, name: str, link: str) -> Path:
         place = self._place / str(len(self._folders))

@@ -4,7 +4,7 @@ Trio. Imported when the first build begins.
 
     build/run/<number>/    what a build works with
     build/old/<number>/    the same when it is over: removed in the background
-    build/caches/          the folders of `RUN --mount=type=cache`
+    build/caches/          the directories of `RUN --mount=type=cache`
     build/contexts/        files of the last builds' contexts (contexts.py)
 """
 
@@ -128,7 +128,7 @@ class Builder:
 
     @contextmanager
     def lend_folder(self) -> Iterator[Path]:
-        """Within the block there is an empty folder, with room beside it."""
+        """Within the block there is an empty directory, with room beside it."""
         folder = self._make_folder()
         try:
             yield folder / "empty"
@@ -139,7 +139,7 @@ class Builder:
     def _sweep(self) -> None:
         """Put away what the builds of an earlier daemon have left."""
         runs = self._folder / "run"
-        with self._sweeping:  # else one of two first builds sweeps the other's folder away
+        with self._sweeping:  # else one of two first builds sweeps the other's directory away
             if not self._is_clean and runs.is_dir():
                 for left in runs.iterdir():
                     self._put_away(left, [])
@@ -152,7 +152,7 @@ class Builder:
         folder = self._folder / "run" / str(next(self._numbers))
         for path in (folder, folder / "context", folder / "empty"):
             path.mkdir(mode=0o700, parents=True)
-        for name in ("context", "empty"):  # COPY gives the modes of folders on
+        for name in ("context", "empty"):  # COPY gives the modes of directories on
             (folder / name).chmod(0o755)
         return folder
 
@@ -176,7 +176,7 @@ class Builder:
                 remove_tree(left)
 
         try:
-            async with self._cleaning:  # two would take folders away under each other
+            async with self._cleaning:  # two would take directories away under each other
                 await run_long(clean)
         except OSError as exc:  # the next build tries again
             logger.warning("files of builds not removed reason=%s", exc)

@@ -3,16 +3,16 @@
 Sync: call it in a worker thread. A client first lists its files, each with all that stat(2) says of
 a change, and is told which of them to send.
 
-    build/contexts/KEY/files      the context of a folder's last build
+    build/contexts/KEY/files      the context of a directory's last build
     build/contexts/KEY/listing    what the client said of it: path, NUL, attributes, NUL, …
     build/contexts/KEY/seal       a digest of the listing and of the boot that wrote it
     build/contexts/KEY/digests    what its files hold, so that they are read once (fileops.py)
     build/contexts/new-TOKEN/     the same while a build has it, or is about to
 
-KEY is a digest of the folder's name, its bytes and the token of its last build. Builds of one
-folder at the same time, as Compose starts them, have a copy each, and each copy is kept. The first
-build after a reboot is sent everything: nothing here is synced, and a power cut may leave any file
-empty.
+KEY is a digest of the directory's name, its bytes and the token of its last build. Builds of one
+directory at the same time, as Compose starts them, have a copy each, and each copy is kept. The
+first build after a reboot is sent everything: nothing here is synced, and a power cut may leave any
+file empty.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ BYTES_MAX = 1 << 30
 #: Seconds for a client to begin the build that it has listed files for.
 UPLOAD_TIMEOUT = 600.0
 NEW = "new-"
-#: What the attributes of a folder begin with: the kind in its mode, in octal digits.
+#: What the attributes of a directory begin with: the kind in its mode, in octal digits.
 FOLDER = b"4"
 
 
@@ -101,7 +101,7 @@ class Contexts:
             self._held.discard(token)
 
     def take(self, token: str, target: Path) -> None:
-        """Move the files to the empty folder *target*. Raises BuildError."""
+        """Move the files to the empty directory *target*. Raises BuildError."""
         with self._changing:
             if token not in self._keys:
                 raise BuildError("the files that were listed for this build are gone: build again")
@@ -220,9 +220,10 @@ def _read(listing: bytes) -> dict[bytes, bytes]:
 
 
 def _remove_changed(files: Path, before: dict[bytes, bytes], now: dict[bytes, bytes]) -> None:
-    """Remove what is gone or another file now; a folder that stays one keeps what is in it.
+    """Remove what is gone or another file now; a directory that stays one keeps what is in it.
 
-    A folder that is left out is not listed: it comes and goes with the files that are spared in it.
+    A directory that is left out is not listed: it comes and goes with the files that are spared in
+    it.
     """
     paths = sorted(now)
 
@@ -236,13 +237,13 @@ def _remove_changed(files: Path, before: dict[bytes, bytes], now: dict[bytes, by
         for path, was in before.items():
             if was == now.get(path):
                 continue
-            with suppress(FileNotFoundError):  # it went with its folder
+            with suppress(FileNotFoundError):  # it went with its directory
                 if not was.startswith(FOLDER):
                     with parent_of(root, os.fsdecode(path)) as (folder, name):
                         os.unlink(name, dir_fd=folder)
                     path = path.rpartition(b"/")[0]
                 while path and not stays(path):
-                    # Older daemons left empty folders in it that no listing has.
+                    # Older daemons left empty directories in it that no listing has.
                     with parent_of(root, os.fsdecode(path)) as (folder, name):
                         remove_tree(f"/proc/self/fd/{folder}/{name}")
                     path = path.rpartition(b"/")[0]

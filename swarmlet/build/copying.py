@@ -1,6 +1,6 @@
 """COPY and ADD: which files are meant, what they hold, and how they get into a root file system.
 
-Sync: it runs in the build's own process. Both sides are strangers': every path is opened by the
+Sync: it runs in the build's own process. Both sides are untrusted: every path is opened by the
 kernel below its root (engine/files/rootfs.py), so that no link of a context, of an image or of
 a step leads to a file of the host's.
 """
@@ -63,7 +63,7 @@ class Transfer:
     Attributes:
         names_owners: Files keep their owners; those of a context are root's.
         unpack: Whether an archive is unpacked.
-        is_one_of_many: The target is a folder, since other files go there as well.
+        is_one_of_many: The target is a directory, since other files go there as well.
     """
 
     origin: Folder | Stored
@@ -80,7 +80,7 @@ class Transfer:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """A file or a folder that a source means; *below* are its parents that come with it.
+    """A file or a directory that a source means; *below* are its parents that come with it.
 
     *named* is the source up to its first wildcard, without a slash at either end.
     """
@@ -100,7 +100,7 @@ class Piece:
         return stat.S_ISLNK(self.found.st_mode)
 
     def parents(self, root: int) -> Iterator[tuple[str, os.stat_result]]:
-        """Yield the folders of *below*, the outermost first, with what they are in *root*."""
+        """Yield the directories of *below*, the outermost first, with what they are in *root*."""
         inner = self.path if self.is_folder else posixpath.dirname(self.path)
         start, parts = inner.removesuffix(self.below), self.below.split("/")
         for below in accumulate(filter(None, parts), posixpath.join):
@@ -186,11 +186,11 @@ def _expand(root: int, start: str, parts: list[str]) -> Iterator[str]:
             continue
         for name, is_folder in sorted(entries.items(), reverse=True):
             if part == "**" and at + 1 < len(parts):
-                if is_folder:  # not a link, which may lead to a folder around it
+                if is_folder:  # not a link, which may lead to a directory around it
                     waiting.append((f"{path.rstrip('/')}/{name}", at))
             elif patterns[part].matches(name):
                 waiting.append((f"{path.rstrip('/')}/{name}", at + 1))
-        if part == "**":  # also no folder at all
+        if part == "**":  # also no directory at all
             waiting.append((path, at + 1))
 
 
@@ -213,7 +213,7 @@ def digest_of(root: int, transfer: Transfer) -> str:
             tell(path, found, "")
         name = f"{piece.below}/{posixpath.basename(piece.path)}"
         if piece.is_folder:
-            # The name of the folder itself does not come along.
+            # The name of the directory itself does not come along.
             tell(piece.below, piece.found, "")
             ignored = _ignored_in(piece, transfer)
             with opened_in(root, piece.path, READ_DIRECTORY) as folder:
@@ -255,7 +255,7 @@ def _content_of(folder: int, name: str, found: os.stat_result) -> str:
 
 
 def _xattrs_of(folder: int, name: str) -> str:
-    path = f"/proc/self/fd/{folder}/{name}"  # these calls take no folder
+    path = f"/proc/self/fd/{folder}/{name}"  # these calls take no directory
     keys = sorted(filter(keeps_xattr, os.listxattr(path, follow_symlinks=False)))
     return "".join(f" {key!r}={os.getxattr(path, key, follow_symlinks=False)!r}" for key in keys)
 
@@ -303,13 +303,13 @@ def _has_spared(folder: int, name: str, path: str, ignored: Ignored) -> bool:
 
 
 def _ignored_in(piece: Piece, transfer: Transfer) -> Ignored:
-    """Return what `--exclude` leaves out of the folder *piece*."""
+    """Return what `--exclude` leaves out of the directory *piece*."""
     start = piece.path.strip("/").removesuffix(piece.below)
     return Excluded(transfer.exclude, start, piece.named)
 
 
 def _is_excluded(transfer: Transfer, piece: Piece) -> bool:
-    """Whether all of *piece* is left out. Of a folder that is named only the content can be."""
+    """Whether all of *piece* is left out. Of a directory that is named only the content can be."""
     whole = piece.path.strip("/")
     folder, name = posixpath.split(whole)
     is_named = whole == piece.named
@@ -369,7 +369,7 @@ class Copier:
             self._make_parents(piece, target)
             place = posixpath.join(target, piece.below) if piece.below else target
             if piece.is_folder:
-                # A new folder is as any that COPY makes: only what is in the source comes along.
+                # A new directory is as any that COPY makes: only what is in the source comes along.
                 self._make_way(place)
                 with (
                     opened_in(self._root, place, READ_DIRECTORY) as into,
@@ -399,7 +399,7 @@ class Copier:
                     os.fchmod(folder, stat.S_IMODE(found.st_mode))
 
     def _make_way(self, path: str) -> None:
-        """Make the folder *path* and those above it that are missing."""
+        """Make the directory *path* and those above it that are missing."""
         make_owned(self._root, path, self._owner)
 
     def _copy_content(
@@ -419,7 +419,7 @@ class Copier:
             is_link = not self._make_folder(target, name, path)
             folder = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=source)
             try:
-                # Opened by its path, so that a link to a folder is followed.
+                # Opened by its path, so that a link to a directory is followed.
                 with opened_in(self._root, path, READ_DIRECTORY) as into:
                     self._copy_content(folder, into, inner, ignored, path)
                     if not is_link:
@@ -428,7 +428,7 @@ class Copier:
                 os.close(folder)
 
     def _make_folder(self, target: int, name: str, path: str) -> bool:
-        """Have the folder there; False if a link to one has its name."""
+        """Have the directory there; False if a link to one has its name."""
         try:
             os.mkdir(name, 0o700, dir_fd=target)
         except FileExistsError:
@@ -446,7 +446,7 @@ class Copier:
         name: str,
         path: str,
     ) -> None:
-        """Copy what is not a folder."""
+        """Copy what is not a directory."""
         key = (found.st_dev, found.st_ino)
         make = partial(self._make, source, own, found, target, name)
         if key in self._links:
@@ -512,7 +512,7 @@ class Copier:
             os.close(writer)
 
     def _dress(self, source: int, target: int, found: os.stat_result) -> None:
-        os.fchown(target, *self._owner_of(found))  # a folder with setgid has given it its group
+        os.fchown(target, *self._owner_of(found))  # a directory with setgid has given it its group
         os.fchmod(target, self._mode_of(found))
         copy_xattrs(source, target)
         os.utime(target, ns=(found.st_atime_ns, found.st_mtime_ns))
@@ -548,9 +548,9 @@ def owner_of(root: int, text: str) -> tuple[int, int]:
 
 
 def make_owned(root: int, path: str, owner: tuple[int, int] | None) -> list[str]:
-    """Make the folder *path*, and return what was made; only that gets *owner*.
+    """Make the directory *path*, and return what was made; only that gets *owner*.
 
-    A folder with setgid passes that on, and its group if there is no *owner*.
+    A directory with setgid passes that on, and its group if there is no *owner*.
     """
     missing = []
     path = real_path(root, posixpath.normpath("/" + path.lstrip("/")))

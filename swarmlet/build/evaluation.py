@@ -1,8 +1,8 @@
 """What the instructions of a stage come to, once it is known what the stage begins with.
 
-Pure. Nothing that a step does changes what the next one is: variables, folders and users come from
-the Dockerfile, the build's arguments and the base's configuration. So all of it is read, and every
-mistake found, before the first step runs.
+Pure. Nothing that a step does changes what the next one is: variables, directories and users come
+from the Dockerfile, the build's arguments and the base's configuration. So all of it is read, and
+every mistake found, before the first step runs.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ VARIABLE_COST = 16
 
 @dataclass(frozen=True, slots=True)
 class Folder:
-    """WORKDIR: the folder *path* is there from now on."""
+    """WORKDIR: the directory *path* is there from now on."""
 
     path: str
 
@@ -39,7 +39,7 @@ class Folder:
 class Step:
     """One instruction that makes a layer, or only history if *work* is None.
 
-    *config* has what the work needs of the image's as it is then: user, folder, shell, and for a
+    *config* has what the work needs of the image's as it is then: user, directory, shell, and for a
     command the environment. *arguments* are the build's that its command is given.
     """
 
@@ -134,7 +134,7 @@ class _Stage:
                 copy = read_copy(instruction, self._words())
                 if copy.target.startswith("/"):
                     target = copy.target
-                else:  # a slash at its end says that it is a folder
+                else:  # a slash at its end says that it is a directory
                     target = posixpath.join(self.config.working_dir or "/", copy.target)
                 self._add(replace(copy, target=target), instruction, _copy_text(copy))
             case "MAINTAINER":
@@ -147,7 +147,7 @@ class _Stage:
                 self._configure(instruction)
 
     def _placed(self, run: Run) -> Run:
-        """Return *run* with targets of mounts that begin in the working folder, as `go.mod`."""
+        """Return *run* with targets of mounts that begin in the working directory, as `go.mod`."""
         here = self.config.working_dir or "/"
         for mount in run.mounts:
             if mount.target and posixpath.normpath(posixpath.join("/", here, mount.target)) == "/":

@@ -60,7 +60,7 @@ from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest
 from swarmlet.util.records import dataclass
 
-#: Of the folder of a cache whose mount names none.
+#: Of the directory of a cache whose mount names none.
 CACHE_MODE = 0o755
 
 
@@ -68,7 +68,7 @@ CACHE_MODE = 0o755
 class Packed:
     """A layer as a file that is on the disk for good.
 
-    *tree* is a folder with the same, which can be moved to where layers are unpacked; "" if what
+    *tree* is a directory with the same, which can be moved to where layers are unpacked; "" if what
     the layer hides would have to be marked in another way there.
     """
 
@@ -133,7 +133,7 @@ def _find_dockerfile(root: int, path: str) -> tuple[str, bytes | None]:
 
 
 def _leave_out(root: int, path: str, ignored: Ignored) -> None:
-    """Remove a file that only came to be read, and folders that only came with it."""
+    """Remove a file that only came to be read, and directories that only came with it."""
     remove = os.unlink
     with suppress(OSError):
         while path and ignored.leaves_out(path):
@@ -197,7 +197,7 @@ def copy(
 
 
 def make_folder(disk: Stored, path: str, user: str, file: str, latest: int | None) -> Packed | None:
-    """Make the folder *path* for *user*; None if it is there."""
+    """Make the directory *path* for *user*; None if it is there."""
 
     def make(root: int) -> list[str]:
         return make_owned(root, path, owner_of(root, user) if user else None)
@@ -243,7 +243,7 @@ def open_archive(path: str, folder: str) -> None:
 
 
 def copy_context(source: str, folder: str) -> None:
-    """Copy a folder of the host's, without what its .dockerignore leaves out."""
+    """Copy a directory of the host's, without what its .dockerignore leaves out."""
     if not os.path.isdir(source):
         raise BuildError(f"the build context {source} is not a directory")
 
@@ -292,7 +292,7 @@ def _mounted(root: int, transfer: Transfer) -> Piece:
 
 
 def path_of(transfer: Transfer) -> str:
-    """Return where on the host the one file or folder is that *transfer* means."""
+    """Return where on the host the one file or directory is that *transfer* means."""
 
     def find(root: int) -> str:
         path = _mounted(root, transfer).path
@@ -312,7 +312,7 @@ def lay_out(transfer: Transfer, folder: str) -> str:
         look(Folder(folder), lambda target: Copier(source, target, one).run())
         if not piece.is_folder:
             return f"{folder}/{os.path.basename(piece.path)}"
-        # Unlike with COPY the folder itself is seen, also by a user who is not root.
+        # Unlike with COPY the directory itself is seen, also by a user who is not root.
         if transfer.names_owners:
             os.chown(folder, piece.found.st_uid, piece.found.st_gid)
         os.chmod(folder, stat.S_IMODE(piece.found.st_mode))
@@ -355,7 +355,7 @@ def pack_run(disk: Stored, places: Sequence[str], file: str, latest: int | None)
 
 
 def _remove_stub(path: str, below: os.stat_result | None) -> None:
-    """Remove the file or folder *path* if nothing is in it, and it hides and changes nothing."""
+    """Remove the file or directory *path* if nothing is in it, and it hides and changes nothing."""
     with suppress(OSError):  # it is not there, or something is in it
         found = os.lstat(path)
         if stat.S_ISDIR(found.st_mode):

@@ -92,16 +92,16 @@ class Mounted:
 
 
 class Caches:
-    """The folders of `type=cache`, which stay from build to build. One for all builds."""
+    """The directories of `type=cache`, which stay from build to build. One for all builds."""
 
     def __init__(self, folder: Path, discard: Callable[[Path], object] = remove_tree) -> None:
-        """*discard* takes a folder from its place, while no build can begin with any cache."""
+        """*discard* takes a directory from its place, while no build can begin with any cache."""
         self._folder = folder
         self._discard = discard
         self._users: dict[str, int] = {}
         self._claims: Counter[str] = Counter()
         self._changed = Notifier()
-        #: Held while a folder is made or removed: commands that share one may begin together.
+        #: Held while a directory is made or removed: commands that share one may begin together.
         self.making = trio.Lock()
 
     @asynccontextmanager

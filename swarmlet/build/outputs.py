@@ -1,6 +1,7 @@
 """`--output`: the files of an image as a tar. Trio.
 
-An image for several platforms has a folder for each, such as linux_arm64, as BuildKit names them.
+An image for several platforms has a directory for each, such as linux_arm64, as BuildKit names
+them.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from swarmlet.images.store import ImageStore
 
 
 async def send_files(images: ImageStore, digest: Digest, place: Path, send: Send) -> None:
-    """Send all files of the image *digest*, with *place* as an empty folder to mount them at.
+    """Send all files of the image *digest*, with *place* as an empty directory to mount them at.
 
     Raises ImageError.
     """

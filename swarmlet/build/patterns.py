@@ -1,7 +1,7 @@
 """Patterns of paths: .dockerignore, `COPY --exclude` and the wildcards of COPY's sources.
 
-Pure. Go's filepath.Match, with ** for any number of folders where Docker has it. The command line
-imports this, so it takes next to nothing.
+Pure. Go's filepath.Match, with ** for any number of directories where Docker has it. The command
+line imports this, so it takes next to nothing.
 """
 
 from __future__ import annotations
@@ -188,7 +188,7 @@ class Excluded(Ignored):
 
     A pattern also counts from the root that they are taken from, where *start* stands before those
     paths: Dockerfiles keep secrets out that way. Not so one that would leave nothing: of stars
-    alone, or for the folder that the source has *named*.
+    alone, or for the directory that the source has *named*.
     """
 
     def __init__(self, patterns: Iterable[str], start: str, named: str) -> None:

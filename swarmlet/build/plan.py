@@ -30,7 +30,7 @@ PROXIES = frozenset(
 EPOCH = "SOURCE_DATE_EPOCH"
 #: The last second of the year 9999: an image cannot state a later time.
 EPOCH_MAX = 253_402_300_799
-#: Leaves the folder .git in a context that is a repository.
+#: Leaves the directory .git in a context that is a repository.
 KEEP_GIT = "BUILDKIT_CONTEXT_KEEP_GIT_DIR"
 HOSTNAME = "BUILDKIT_SANDBOX_HOSTNAME"
 

@@ -1,8 +1,8 @@
 """`--cache-from` and `--cache-to`: imports and exports the build cache.
 
-Trio. Loaded when a build asks for it. A cache is in a registry, in a folder of this host, or in the
-configuration of an image. It is read once, before the first step; its layers come when a step needs
-them. What is wrong with one is told, and the build goes on without it, as BuildKit does.
+Trio. Loaded when a build asks for it. A cache is in a registry, in a directory of this host, or in
+the configuration of an image. It is read once, before the first step; its layers come when a step
+needs them. What is wrong with one is told, and the build goes on without it, as BuildKit does.
 """
 
 from __future__ import annotations

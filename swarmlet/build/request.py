@@ -54,7 +54,7 @@ class CachePlace:
 
     Attributes:
         name: The image that it is, or is in. "" with no *folder* either: the image that is built.
-        folder: An OCI layout; see BuildRequest.open_store.
+        directory: An OCI layout; see BuildRequest.open_store.
         is_whole: With the steps of all stages, not of the target's alone.
     """
 
@@ -130,8 +130,8 @@ class BuildRequest:
         agents: Sockets of SSH agents on this host, by id.
         logins: What `docker login` keeps, by registry, as in X-Registry-Auth.
         ask_secret, ask_login, ask_agent: Where to get more of them, if the client can be asked.
-        ask_folder: The tar of a folder of the client's; without it they are this host's.
-        ask_store: The client's folders with OCI layouts; without it they are this host's.
+        ask_folder: The tar of a directory of the client's; without it they are this host's.
+        ask_store: The client's directories with OCI layouts; without it they are this host's.
     """
 
     dockerfile: str = DOCKERFILE

@@ -28,12 +28,12 @@ async def open_agent(
     with trio.socket.socket(trio.socket.AF_UNIX, trio.socket.SOCK_STREAM) as listener:
         place = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            # unix(7): an address has 108 bytes, a folder may have more.
+            # unix(7): an address has 108 bytes, a directory may have more.
             await listener.bind(f"/proc/self/fd/{place}/{AGENT}")
         finally:
             os.close(place)
         listener.listen()
-        os.chmod(folder / AGENT, 0o666)  # for any user of the command; the folder is root's
+        os.chmod(folder / AGENT, 0o666)  # for any user of the command; the directory is root's
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(accept)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 # What a prune of builds is to remove, as Docker's API and BuildKit's ask for it.
 
 
-#: BuildKit's types for what is kept here: steps, folders of `--mount=type=cache`, and contexts.
+#: BuildKit's types for what is kept here: steps, directories of `--mount=type=cache`, and contexts.
 KINDS = STEPS, CACHES, CONTEXTS = "regular", "exec.cachemount", "source.local"
 #: What `buildx du` calls all of a kind.
 IDS = {STEPS: "steps", CACHES: "caches", CONTEXTS: "contexts"}
@@ -71,7 +71,7 @@ def kinds_of(conditions: Iterable[str]) -> frozenset[str]:
     return frozenset(kinds)
 
 
-#: The builder's folder in the daemon's state folder.
+#: The builder's directory in the daemon's state directory.
 FOLDER = "build"
 WHAT = {
     STEPS: "steps of builds",
@@ -94,7 +94,7 @@ class Usage:
 
 
 def folder_of(state_dir: Path, kind: str) -> Path:
-    """Where the caches or the contexts are, each in a folder of its own."""
+    """Where the caches or the contexts are, each in a directory of its own."""
     return state_dir / FOLDER / IDS[kind]
 
 

@@ -109,7 +109,7 @@ def find_files(
             if ignored and ignored.leaves_out(path) and path not in always:
                 is_above = any(one.startswith(f"{path}/") for one in always)
                 if is_folder and (is_above or ignored.may_spare_below(path)):
-                    inner.append(path)  # what is spared in it brings the folder with it
+                    inner.append(path)  # what is spared in it brings the directory with it
                 continue
             if is_folder:
                 inner.append(path)

@@ -44,7 +44,7 @@ def collect_wheels(folder: Path) -> list[Path]:
         name = re.sub(r"[-_.]+", "-", waiting.pop()).lower()
         if name in found:
             continue
-        # A folder that somebody works in may have an older kind of metadata beside.
+        # A directory that somebody works in may have an older kind of metadata beside.
         installed = [one for one in distributions(name=name) if one.read_text("WHEEL")]
         if not installed:
             continue  # it is for other systems
@@ -87,7 +87,7 @@ def _files_of(package: Distribution) -> Iterator[tuple[str, Path]]:
     origin = json.loads(package.read_text("direct_url.json") or "{}")
     if not origin.get("dir_info", {}).get("editable"):
         return
-    source = Path(origin["url"].removeprefix("file://"))  # a folder that somebody works in
+    source = Path(origin["url"].removeprefix("file://"))  # a directory that somebody works in
     for top in (package.read_text("top_level.txt") or "").split():
         for place in sorted((source / top).rglob("*")):
             if place.is_file() and "__pycache__" not in place.parts:

@@ -104,9 +104,9 @@ def _copy_out(
 
 
 def _where_to(target: str) -> tuple[str, str]:
-    """The folder to unpack in, and the name that what comes gets there.
+    """The directory to unpack in, and the name that what comes gets there.
 
-    "" is for its own name, "new/" for one that nothing but a folder may get.
+    "" is for its own name, "new/" for one that nothing but a directory may get.
     """
     if os.path.isdir(target):
         return target, ""
@@ -145,7 +145,7 @@ def _copy_in(
 
 
 def _where_into(app: App, container: str, path: str, source: str, follow: bool) -> tuple[str, str]:
-    """The container's folder to put the archive in, and the name that it begins with."""
+    """The container's directory to put the archive in, and the name that it begins with."""
     is_folder = os.path.isdir(source) and (follow or not os.path.islink(source))
     content_alone = os.path.basename(source.rstrip("/")) == "."
     name = "." if content_alone else os.path.basename(os.path.normpath(source))

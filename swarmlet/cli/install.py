@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 #: Where docker clients look when nobody tells them anything.
 DOCKER_SOCKET = "/var/run/docker.sock"
-#: Options that mean the folder of this shell if they are relative, which systemd does not know.
+#: Options that mean the directory of this shell if they are relative, which systemd does not know.
 PATHS = ("config", "state_dir", "run_dir")
 
 
@@ -111,7 +111,7 @@ def uninstall(
         again = f"when that is solved, run it again: {shlex.join(sys.argv)}"
         raise Failure("\n  ".join(["could not be removed:", *left, again]))
     if not purge and remover.has_state(where):
-        # The unit is gone, which may have been all that knew the folder.
+        # The unit is gone, which may have been all that knew the directory.
         is_known = service.configured_places().state_dir == where.state_dir
         more = [] if is_known else ["--state-dir", str(where.state_dir)]
         again = shlex.join(["swarmlet", "uninstall", "--purge", *more])

@@ -380,7 +380,7 @@ def _gossip(current: dict[str, Any], options: dict[str, Any]) -> dict[str, Any]:
         if not equals or not name:
             raise Misuse(f"--gossip-set {text}: write NAME=VALUE, as probe_period=2s")
         knobs[name] = value
-    changed["GossipKnobs"] = knobs  # an empty one is taken back, if there is such a knob
+    changed["GossipKnobs"] = knobs  # an empty one is taken back, if there is such a setting
     return changed
 
 

@@ -6,7 +6,7 @@ restart.
 
 The life of a daemon
     1. `swarmlet daemon` checks its options and becomes this program (run, __main__.py).
-    2. main.py makes the folders and the log, and says to systemd when all is up.
+    2. main.py makes the directories and the log, and says to systemd when all is up.
     3. daemon.py opens what every host has: images, the runtime, the API's socket.
     4. If the host is in a cluster, or comes into one (joining.py), a Node begins: the transport and
        gossip (gossip.py) outside, the agent in them, and on a manager Raft and the store
@@ -43,7 +43,7 @@ def run(**options: str | int | Sequence[str]) -> NoReturn:
 
     The process stays and its program is another, because what the command line has loaded would
     stay in memory for as long as the daemon lives: 1.7 MB. -P: the daemon may be started
-    in a folder with modules that are not ours.
+    in a directory with modules that are not ours.
     """
     texts = {k: v if isinstance(v, str | int) else ",".join(v) for k, v in options.items()}
     words = [f"--{name.replace('_', '-')}={text}" for name, text in texts.items()]

@@ -29,13 +29,13 @@ from swarmlet.util.numerals import is_number
 from swarmlet.util.records import dataclass
 
 FORMAT = 1
-#: What a host in a cluster has in its state folder, beside Membership.
+#: What a host in a cluster has in its state directory, beside Membership.
 IDENTITY_FOLDER, RAFT_FOLDER, JOURNAL = "identity", "raft", "agent.db"
 #: There while this host stays out of its swarm, because another one is the same node.
 COPY_NOTE = "copy-of"
 #: There while this host keeps the log of a swarm that was recovered without it.
 SUPERSEDED_NOTE = "superseded-by"
-#: What Raft makes in its folder. A worker loads nothing of Raft, so it cannot ask.
+#: What Raft makes in its directory. A worker loads nothing of Raft, so it cannot ask.
 LOG_FILES = ("wal-*", "snap-*", "damaged-*", "spare", "spare.tmp", "incoming", "LOCK")
 DEFAULT_PORT = 7947
 #: Docker's default, so typing it means the same as not typing it.
@@ -52,7 +52,7 @@ GATEWAY_SUBNET = "172.31.192.0/20"
 
 
 class BadState(OSError):
-    """The state folder holds something that this release cannot go on from."""
+    """The state directory holds something that this release cannot go on from."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -231,7 +231,7 @@ class Membership:
 
 
 def log_files(state_dir: Path) -> list[Path]:
-    """The files of a manager's log. Its folder may be a disk, or a link to one, with others."""
+    """The files of a manager's log. Its directory may be a disk, or a link to one, with others."""
     return [path for name in LOG_FILES for path in (state_dir / RAFT_FOLDER).glob(name)]
 
 
@@ -316,7 +316,7 @@ def _source_toward(host: str) -> str:
                 prefer_lasting(probe)
                 probe.connect(where)  # of UDP no packet is sent: it only looks up the route
                 source = str(probe.getsockname()[0])
-                # While its card has no address of IPv6, the kernel takes one of any other link.
+                # While its interface has no IPv6 address, the kernel takes one of any other link.
                 if family == socket.AF_INET or not _is_on_own_bridge(source):
                     return source
     return ""
@@ -394,7 +394,7 @@ def reach_of(
     as of a line whose address changes; they are then followed.
 
     An address of a LAN that the host lacks is mostly a mistake in typing. It *may_be_forwarded* if
-    its user has named *listen* beside it, and that is the card which a router forwards it to.
+    its user has named *listen* beside it, and that is the interface which a router forwards it to.
 
     Raises:
         ValueError, OSError: others cannot reach this host so; the text says why.
@@ -423,7 +423,7 @@ def _advertised(listen: str, host: str, card: str) -> Reach:
     name = "" if _is_address(host) else host
     address = _named(name, is_forwarded=True) if name else host
     reach = Reach(listen=listen, advertise=address, follows_address=bool(name), interface=name)
-    is_interface = bool(name) and "." not in name  # whose address of IPv6 may still be tentative
+    is_interface = bool(name) and "." not in name  # whose IPv6 address may still be tentative
     if is_interface or _may_lead_here(address):
         return reach  # the host has it, or something on the way translates it
     if not _is_of_other_lan(address):
@@ -444,7 +444,7 @@ def _takes_place_of_route(listened: str, toward: str | None) -> bool:
 
 
 def data_card_of(text: str, reach: Reach, *, is_named: bool) -> str:
-    """Return the card that a router forwards the data address *text* to; "" if none does.
+    """Return the interface that a router forwards the data address *text* to; "" if none does.
 
     As in reach_of(), it is the one that the node listens at, which tells this from a mistake in
     typing if it *is_named* beside it. A node that may come to take the detour has none.
@@ -480,7 +480,7 @@ def data_address_of(text: str, reach: Reach, card: str = "") -> str:
 
 
 def _is_public(text: str) -> bool:
-    """Of the internet: clouds give hosts such addresses that their cards do not have."""
+    """Of the internet: clouds give hosts such addresses that their interfaces do not have."""
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
@@ -549,7 +549,7 @@ def _own_addresses() -> list[str]:
 
 
 def _ipv6_addresses() -> Iterator[tuple[str, str]]:
-    """Each interface with an address of IPv6 that means something beyond its link.
+    """Each interface with an IPv6 address that means something beyond its link.
 
     Those that will last come first.
     """

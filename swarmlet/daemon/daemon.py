@@ -87,7 +87,7 @@ async def lasting_listener(
             open_to_group(aside)  # which may be new
             listener = trio.SocketListener(trio.socket.from_stdlib_socket(kept))
         else:
-            remove_all(aside)  # also a folder, which `run -v` made where the socket was removed
+            remove_all(aside)  # also a directory, which `run -v` made where the socket was removed
             listener = unix_listener(path)
         stack.enter_context(listener.socket)
         try:

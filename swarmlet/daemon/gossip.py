@@ -553,6 +553,6 @@ def _settings(preset: str, knobs: Mapping[str, str]) -> Settings:
     try:
         return bend_settings(preset, knobs)
     except ValueError as exc:
-        # The leader checks them; one of a newer version may know more presets and knobs.
+        # The leader checks them; one of a newer version may know more presets and settings.
         logger.warning("gossip settings not understood, using preset lan reason=%s", exc)
         return Settings()

@@ -42,8 +42,8 @@ async def collect_images(
 ) -> None:
     """Remove images that no user asked for and that are not *needed*; None: not known now.
 
-    *root* is the folder that *store* is in. A host that *is_alone*, in no swarm, keeps all of its
-    images as Docker does; it loses only what its registry and broken transfers have left.
+    *root* is the directory that *store* is in. A host that *is_alone*, in no swarm, keeps all of
+    its images as Docker does; it loses only what its registry and broken transfers have left.
     """
     collected_at = trio.current_time()
     while True:

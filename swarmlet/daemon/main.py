@@ -1,4 +1,4 @@
-"""Start and stop: folders, log, signals, the service manager."""
+"""Start and stop: directories, log, signals, the service manager."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def _set_up_log(level: str) -> None:
 
 
 def _take_lock(settings: Settings) -> IO[str]:
-    """One daemon a state folder. Raises OSError."""
+    """One daemon a state directory. Raises OSError."""
     path = settings.state_dir / LOCK
     file = open(path, "a")  # noqa: SIM115 (held while the daemon lives)
     try:

@@ -71,7 +71,8 @@ def check_file_systems() -> None:
 def wait_for_state_disks(state_dir: Path, lock: Path) -> None:
     """Raise OSError rather than begin an empty state below a disk that is yet to be mounted.
 
-    If a daemon has left its *lock* in the folder as it is, the table of disks may be out of date.
+    If a daemon has left its *lock* in the directory as it is, the table of disks may be out of
+    date.
     """
     paths = [str(state_dir)]
     if missing_disk(paths, below=True):
@@ -83,9 +84,10 @@ def wait_for_state_disks(state_dir: Path, lock: Path) -> None:
         logger.warning("state may be missing reason=%s", text)
 
 
-# Notice a state folder that was copied in a way that loses data, while the original may be there.
+# Notice a state directory that was copied in a way that loses data, while the original may be
+# there.
 #
-# Sync. Each daemon writes into its lock file which folder it runs in, and gives the file an
+# Sync. Each daemon writes into its lock file which directory it runs in, and gives the file an
 # extended attribute. A copy takes that note along.
 
 
@@ -94,7 +96,7 @@ ATTRIBUTE = "trusted.swarmlet"
 
 
 def check_copy(lock: Path, layers: Path) -> str:
-    """Return a warning if the folder of *lock* is such a copy. *layers*: its unpacked images."""
+    """Return a warning if the directory of *lock* is such a copy. *layers*: its unpacked images."""
     folder = lock.parent
     with suppress(OSError):  # a full or damaged disk must not keep the daemon from starting
         found = folder.stat()

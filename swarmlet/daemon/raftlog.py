@@ -1,4 +1,4 @@
-"""The folder of a manager's log, over changes of its role that a power cut may end anywhere."""
+"""The directory of a manager's log, over changes of its role that a power cut may end anywhere."""
 
 from __future__ import annotations
 

@@ -48,7 +48,7 @@ class NodeRecovery:
 
     Args:
         node: None while this host belongs to no cluster.
-        folder: where Raft's log is.
+        directory: where Raft's log is.
         keys: returns what it is sealed with.
         restart: ends the node's life, does something on its disk, begins another life.
     """

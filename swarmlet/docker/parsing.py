@@ -307,7 +307,7 @@ def parse_extra_host(text: str) -> str:
 
 
 def _host(text: str) -> tuple[str, str]:
-    """With = an address of IPv6 is easier to read; it may be in brackets."""
+    """With = an IPv6 address is easier to read; it may be in brackets."""
     name, separator, address = text.partition("=" if "=" in text else ":")
     if not (name and separator and address) or ":" in name:
         raise ValueError(f"{text!r} is not a host; write name:10.0.0.5 or name=10.0.0.5")

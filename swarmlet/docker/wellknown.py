@@ -29,6 +29,6 @@ def is_api_socket(path: str) -> bool:
 KIND = "com.swarmlet.cri"
 #: The pod of a container.
 POD = "com.swarmlet.cri.pod"
-#: The configuration, and for a container that of its pod's folder of logs.
+#: The configuration, and for a container that of its pod's directory of logs.
 CONFIG, LOGS = "com.swarmlet.cri.config", "com.swarmlet.cri.logs"
 POD_LABELS = (KIND, POD, CONFIG, LOGS)

@@ -113,7 +113,7 @@ class Container:
     visitors: dict[trio.CancelScope, bool] = field(default_factory=dict)
     _work: trio.CancelScope | None = None  # of the lock's holder, if it may be cancelled
     _preparation: trio.CancelScope | None = None
-    _stops: list[float] = field(default_factory=list)  # until when each that waits has patience
+    _stops: list[float] = field(default_factory=list)  # the deadline of each stop that waits
     _removers: int = 0
     _restarters: int = 0
     _returners: int = 0

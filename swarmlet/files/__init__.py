@@ -5,7 +5,7 @@ that cannot be trusted. Both need care that is easily forgotten at one place of 
 written once.
 
 The life of a file. Its new text is written beside it, synced, put in its place by a rename, and the
-folder is synced. A reader finds the old text or the new one, whole. A tree is removed
+directory is synced. A reader finds the old text or the new one, whole. A tree is removed
 without following a link, however deep it is and whatever its modes are.
 
 malloc.py and tarheaders.py make it cheaper to move many bytes and many files.

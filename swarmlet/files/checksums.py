@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import zlib
 
-#: In a folder: the sums of its other files, but of those whose names begin with a dot.
+#: In a directory: the sums of its other files, but of those whose names begin with a dot.
 SUMS = ".sums"
 PIECE_BYTES = 1 << 18
 

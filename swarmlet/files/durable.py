@@ -53,7 +53,7 @@ def write_atomically(path: Path, contents: bytes, *, sync: bool = True) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Make the names in *folder* durable: a rename is not before its folder is (fsync(2))."""
+    """Make the names in *folder* durable: a rename is not before its directory is (fsync(2))."""
     _sync(folder, os.O_DIRECTORY)
 
 

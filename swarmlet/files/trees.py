@@ -19,24 +19,24 @@ if TYPE_CHECKING:
 
 
 FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-#: Folders in one another that are open at once.
+#: Directories in one another that are open at once.
 DEPTH_MAX = 8
-#: Folders of one tree that are open until all is removed; a container has six.
+#: Directories of one tree that are open until all is removed; a container has six.
 KEPT_MAX = 16
-#: Removed folders that are still open, and how many may be: then callers wait for the disk.
+#: Removed directories that are still open, and how many may be: then callers wait for the disk.
 late: list[int] = []
 LATE_MAX = 100
 #: Threads that unlink beside a removal which waits for the disk, and the names after which it looks
 #: whether it does.
 HELPERS, LOOK_EVERY = 3, 256
-#: Names of a folder: some milliseconds.
+#: Names of a directory: some milliseconds.
 SORTED_AT_ONCE = 4096
 #: Held while a thread closes them.
 closing = _thread.allocate_lock()
 
 
 def remove_tree(path: str | os.PathLike[str]) -> None:
-    """Remove the folder *path* with all that is in it; nothing when it is gone.
+    """Remove the directory *path* with all that is in it; nothing when it is gone.
 
     A container can make a tree deeper than a path may be long or a program may recurse. So what
     lies deep is moved up to the top and emptied there: no path is longer than two names, and no
@@ -46,10 +46,10 @@ def remove_tree(path: str | os.PathLike[str]) -> None:
     the tree is gone through until nothing is left.
 
     Some file systems (ext4 with "discard" and no journal) wait for the disk, a millisecond or ten
-    for each folder, when they give back its blocks: for one that no process has open rmdir(2) does
-    so, and locks the parent meanwhile. So all are open until they are removed, and a thread closes
-    them. They wait as long for each file: then more threads unlink files, since a disk serves
-    several at once.
+    for each directory, when they give back its blocks: for one that no process has open rmdir(2)
+    does so, and locks the parent meanwhile. So all are open until they are removed, and a thread
+    closes them. They wait as long for each file: then more threads unlink files, since a disk
+    serves several at once.
 
     Raises OSError: a second call goes on with what this one left.
     """
@@ -70,7 +70,7 @@ def remove_tree(path: str | os.PathLike[str]) -> None:
 
 
 def remove_all(path: str | os.PathLike[str]) -> None:
-    """Remove a file, a link, or a folder with all in it, if it is there. Raises OSError."""
+    """Remove a file, a link, or a directory with all in it, if it is there. Raises OSError."""
     try:
         os.unlink(path)
     except FileNotFoundError:
@@ -80,7 +80,7 @@ def remove_all(path: str | os.PathLike[str]) -> None:
 
 
 def _is_removed(path: str | os.PathLike[str], folder: int | None = None) -> bool:
-    """Remove the folder *path* if it is empty."""
+    """Remove the directory *path* if it is empty."""
     try:
         os.rmdir(path, dir_fd=folder)
     except FileNotFoundError:
@@ -101,7 +101,7 @@ def _empty(
     *,
     depth: int,
 ) -> None:
-    """Remove all that is in *folder*; of what lies too deep make folders of *top*."""
+    """Remove all that is in *folder*; of what lies too deep make directories of *top*."""
     with os.scandir(folder) as entries:  # not a list: it may have millions
         for name in (entry.name for entry in entries):
             helpers.call_if_slow()

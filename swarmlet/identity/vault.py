@@ -15,7 +15,7 @@ Sync: a write takes two fsyncs, so call it in a worker thread.
     file = "swarmlet <kind> 1" line, contents, "sha256 <hex of all before>" line
 
 PEM readers skip the first line and the last, so `openssl x509 -in current.pem -text` works.
-Every change is one file, written to a temporary name, fsynced and renamed, and the folder
+Every change is one file, written to a temporary name, fsynced and renamed, and the directory
 fsynced: whatever the moment of a crash, each file is the old one or the new one.
 
 The life of a slot, for a join and a renewal alike, and where a crash leaves it:
@@ -63,7 +63,7 @@ class DamagedIdentity(Exception):
 
 
 class Vault:
-    """The folder <state>/identity. One process uses it at a time, in any thread."""
+    """The directory <state>/identity. One process uses it at a time, in any thread."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

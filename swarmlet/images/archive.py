@@ -343,7 +343,7 @@ def _without_index(target: Descriptor, manifest: Manifest, names: Sequence[Refer
 
 def _archive(images: Sequence[Saved], blobs: Blobs) -> Iterator[bytes]:
     yield from _member("oci-layout", [LAYOUT], len(LAYOUT))
-    for folder in ("blobs/", BLOBS_FOLDER):  # not every reader makes the folders of a file
+    for folder in ("blobs/", BLOBS_FOLDER):  # not every reader makes the directories of a file
         yield from _member(folder, [], 0)
     written: set[Digest] = set()
     for image in images:

@@ -65,7 +65,7 @@ class Blobs:
         self._names = itertools.count()
 
     def recover(self) -> None:
-        """Make the folders, throw away what a crash left, and learn what is here."""
+        """Make the directories, throw away what a crash left, and learn what is here."""
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._ingest.mkdir(parents=True, exist_ok=True, mode=0o700)
         oldest = time.time() - PARTIAL_AGE_MAX

@@ -77,7 +77,7 @@ def _named(file: Path) -> Iterator[None]:
 
 
 def _folders(certificates: Path, hosts: set[str]) -> Iterator[Path]:
-    """The folders of *hosts*, which may be written in capitals and with the usual port."""
+    """The directories of *hosts*, which may be written in capitals and with the usual port."""
     wanted = {plain_host(host) for host in hosts}
     try:
         there = sorted(certificates.iterdir())

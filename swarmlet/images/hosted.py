@@ -49,7 +49,7 @@ UNTAGGED_AGE = 3600.0
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A manifest on the shelf, with the digests of all that it needs, its own included."""
+    """A hosted manifest, with the digests of all that it needs, its own included."""
 
     target: Descriptor
     at: int  # when it was pushed, in seconds since 1970

@@ -212,7 +212,7 @@ class Layers:
                     freed += layer.size
                 except FileNotFoundError:
                     pass
-                except OSError as exc:  # forgotten, its folder would block the next unpacking
+                except OSError as exc:  # forgotten, its directory would block the next unpacking
                     logger.warning("image layer not removed chain=%s reason=%s", chain_id, exc)
                     continue
                 del self._layers[chain_id]

@@ -1,7 +1,7 @@
 """Manifests and indexes: what an image consists of, by digest.
 
 Pure. Read are the OCI image specification 1.1 and Docker's schema 2; what we write is OCI. All
-input is a stranger's: it comes from a registry, a peer or an archive.
+input is untrusted: it comes from a registry, a peer or an archive.
 
     Index -> Manifest for each platform -> config blob, layer blobs (bottom first)
 """

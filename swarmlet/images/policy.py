@@ -36,7 +36,7 @@ class RegistryPolicy:
         insecure: Hosts (with their port) whose certificate is not checked, and that may do without
             TLS; or subnets of such hosts. Hosts on the loopback device are so anyway.
         mirrors: For a registry, others that are asked first, such as a cache in the building.
-        certificates: A folder per host with CAs (*.crt), as Docker's certs.d.
+        certificates: A directory per host with CAs (*.crt), as Docker's certs.d.
         own_passwords: By host, those of the registry and the mirror that this daemon serves. It
             fills them in once it has their ports.
     """

@@ -1,7 +1,7 @@
 """The images of this node: stored by digest, named by a table, unpacked once, shared with peers.
 
 Trio. All work on the disk runs in threads, a few at a time; what is in memory is answered at once.
-One store owns its folder:
+One store owns its directory:
 
     oci-layout, index.json, blobs/   an OCI image layout, as skopeo reads it (catalog.py, blobs.py)
     ingest/, layers/                 what is coming, what is unpacked (blobs.py, layers.py)
@@ -89,7 +89,7 @@ class ImageStore:
         self.tags = Tags(self.registries)
         #: What plain layers are when they are compressed for a registry (push.py).
         self.packed: dict[Digest, Descriptor] = {}
-        #: What is sent just now: by repository and digest (push.py), or by a cache's folder.
+        #: What is sent just now: by repository and digest (push.py), or by a cache's directory.
         self.sending = Turns()
         self.platform = platform or host_platform(os.uname().machine)
         self._root = root
@@ -125,7 +125,7 @@ class ImageStore:
 
     # Life.
     async def open(self) -> None:
-        """Make or find the folders, remove what a crash left, and read the table."""
+        """Make or find the directories, remove what a crash left, and read the table."""
         await self.workers.run(self._open)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

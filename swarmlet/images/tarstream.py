@@ -1,4 +1,4 @@
-"""Reading tar from a stream, as a stranger's bytes: bounded, strict, in constant memory.
+"""Reading tar from a stream, as untrusted bytes: bounded, strict, in constant memory.
 
 Pure: it asks a function for blocks and yields entries; it makes no file. The formats are POSIX
 ustar and pax, and GNU's long names. Of the forms of sparse members it reads pax 1.0, which bsdtar
@@ -26,7 +26,7 @@ EXTENDED_BYTES_MAX = 1024 * 1024
 #: What Linux takes (PATH_MAX, NAME_MAX).
 PATH_BYTES_MAX = 4096
 NAME_BYTES_MAX = 255
-#: Folders in one another, also for all that writes a layer; each is open while those in it are.
+#: Directories in one another, also for all that writes a layer; each is open while those in it are.
 DEPTH_MAX = 256
 ID_MAX = 2**32 - 2
 #: Seconds; beyond are no times but garbage, which utimensat would refuse.

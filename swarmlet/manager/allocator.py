@@ -8,7 +8,7 @@ Addresses are given next-fit, so that one which a task left is the last to be us
 hosts may still hold it in their neighbour tables. A MAC is random, not derived from the
 address, so that the same address again is not the same neighbour again (moby#52661).
 
-An address of IPv6 is paired with that of IPv4 and not stored, unless the network has pools for it.
+An IPv6 address is paired with the IPv4 one and not stored, unless the network has pools for it.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class Allocator:
     def endpoint_as_asked(self, network: Network, asked: Endpoint, ipv6: str = "") -> Endpoint:
         """An endpoint with the address and the MAC of *asked*, or with free ones where it has none.
 
-        *ipv6* is the address of IPv6 that its user has chosen.
+        *ipv6* is the IPv6 address that its user has chosen.
 
         Raises:
             SpecError: an address is taken, or is none of *network*.
@@ -154,7 +154,7 @@ class Allocator:
 
     @cached_property
     def _chosen_ipv6(self) -> dict[NetworkId, dict[str, str]]:
-        """Of containers that have chosen an address of IPv6: its place, and their address of IPv4.
+        """Of containers that have chosen an IPv6 address: its place, and their IPv4 address.
 
         Nobody else gets the address at that place, since it would come with theirs.
         """
@@ -397,7 +397,7 @@ def _last_of(addresses: Sequence[bytes], subnets: Sequence[Subnet]) -> IPAddress
 
 def _beside(network: Network, reserved: str) -> str:
     """Return what has the place of *reserved* among the addresses that are given out: for one of
-    IPv6 that of IPv4, if they are paired."""
+    IPv6 the IPv4 one, if they are paired."""
     reserved = str(parse_address(reserved))  # addresses are compared as text
     if ":" not in reserved or not network.is_paired:
         return reserved

@@ -100,7 +100,7 @@ logger = logging.getLogger(__name__)
 TOKEN_LIFE_MAX = 365 * 86400.0
 #: Seconds that the removal of a network waits for tasks that are stopping.
 STOPPING_TIMEOUT = 30.0
-#: Raises ValueError if gossip has no such preset or knobs, or they do not go together.
+#: Raises ValueError if gossip has no such preset or settings, or they do not go together.
 CheckGossip = Callable[[str, Mapping[str, str]], object]
 
 
@@ -619,9 +619,9 @@ def _refuse_losing_quorum(state: ClusterState, demoted: Node, view: View) -> Non
 
 
 def settle_gossip(spec: ClusterSpec, current: ClusterSpec, check: CheckGossip) -> ClusterSpec:
-    """Return *spec* without the knobs that are taken back (an empty text). Raises SpecError.
+    """Return *spec* without the settings that are taken back (an empty text). Raises SpecError.
 
-    A bad knob that an older release let in does not hinder a change of something else.
+    A bad setting that an older release let in does not hinder a change of something else.
     """
     if (spec.gossip_preset, spec.gossip_knobs) == (current.gossip_preset, current.gossip_knobs):
         return spec

@@ -11,11 +11,12 @@ from collections.abc import Callable
 
 import trio
 
-#: Seconds without news that are a lull: longer than a busy node pauses between its reports.
+#: Seconds without news that are a quiet period: longer than a busy node pauses between its reports.
 QUIET_PERIOD = 0.1
 #: Passes that may follow each other without one: enough for a service to start.
 PASSES_FREE = 8
-#: How long a lull is waited for: so many times what a pass takes, and at most so many seconds.
+#: How long a quiet period is waited for: so many times what a pass takes, and at most so many
+#: seconds.
 WAIT_PASSES, WAIT_MAX = 20, 0.5
 
 
@@ -24,7 +25,7 @@ class Debounce:
 
     def __init__(self, news: Callable[[], object]) -> None:
         self._news = news
-        self._passes = 0  # since the last lull
+        self._passes = 0  # since the last quiet period
 
     async def wait(self, began: float, ended: float) -> None:
         """For a loop that was just woken, and whose last pass *began* and *ended* then."""

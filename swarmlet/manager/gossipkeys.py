@@ -8,7 +8,7 @@ their own; so at any moment every node can open what any other seals.
     retire      current, next, new       one rotation later: the oldest goes with the next switch
 
 A node that was removed knows the keys. Then the same steps follow each other at once, with little
-patience for nodes that do not answer, and every key that the removed node knows goes at the end.
+timeout for nodes that do not answer, and every key that the removed node knows goes at the end.
 
 A node that was away for it (cut off from the managers, switched off) hears gossip that it cannot
 open, and gets the keys with its next session.

@@ -143,7 +143,7 @@ class Leadership:
         await self._hear(lambda: self.view.awaits_hosts())
 
     async def _hear(self, is_awaited: Callable[[], bool]) -> None:
-        """The patience is one for the whole term: a node may be up and never open a session."""
+        """The timeout is one for the whole term: a node may be up and never open a session."""
         self._heard_by = min(self._heard_by, trio.current_time() + REPORTS_TIMEOUT)
         with trio.move_on_at(self._heard_by):
             while is_awaited():

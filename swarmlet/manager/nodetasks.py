@@ -143,7 +143,7 @@ class TasksByNode:
         """The least that a task has told: one that has more, as a primary may, holds no other up.
 
         Tasks of other versions count until one of the present version has told. Those of a job do
-        not: they take nobody's place, and may be over before the patience with them is.
+        not: they take nobody's place, and may be over before the timeout with them is.
         """
         services = self._view.state.services
         least: dict[ServiceId, tuple[bool, int]] = {}

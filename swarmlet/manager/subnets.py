@@ -109,7 +109,7 @@ def refuse_on_ingress(state: ClusterState, address: str) -> None:
 
 
 def refuse_other_family(state: ClusterState, address: str) -> None:
-    """Raises SpecError: the others reach each other by IPv4 and not by IPv6, or the reverse."""
+    """Raises SpecError: the others reach each other over IPv4 and not over IPv6, or the reverse."""
     others = {node.facts.address for node in state.nodes.values() if node.facts.address}
     versions = {ipaddress.ip_address(other).version for other in others}
     if address and versions and ipaddress.ip_address(address).version not in versions:
@@ -142,7 +142,7 @@ def choose_subnet(
         path = f"ipam.config[{position}].subnet"
         _refuse_used(asked.subnet, () if spec.is_lan else concerning, path)
         _refuse_shared(spec, asked, state.networks.values(), path)
-    # Hosts are on no other overlay, so those may have a piece of a host's prefix of IPv6.
+    # Hosts are on no other overlay, so those may have a piece of a host's IPv6 prefix.
     if spec.ingress and spec.subnet_ipv6:
         _refuse_used(spec.subnet_ipv6, used, f"ipam.config[{len(spec.subnets)}].subnet")
     if spec.subnet:
@@ -187,7 +187,7 @@ def unique_ipv6(rng: random.Random) -> str:
 
 
 def refuse_shared_ipv6(state: ClusterState, network: Network) -> None:
-    """Raises SpecError: the new *network* could give out an address of IPv6 of another one."""
+    """Raises SpecError: the new *network* could give out an IPv6 address of another one."""
     others = [other for other in state.networks.values() if not _pair_alike(network, other)]
     for position, one in enumerate(network.all_subnets):
         if ":" in one.subnet:

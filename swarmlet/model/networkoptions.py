@@ -27,7 +27,7 @@ def endpoint_settings(options: Mapping[str, str]) -> tuple[tuple[str, str, str],
 
 
 def takes_ipv6(sysctls: Iterable[Mapping[str, str]], options: Mapping[str, str]) -> bool:
-    """Whether an interface with these *options* can have an address of IPv6.
+    """Whether an interface with these *options* can have an IPv6 address.
 
     *sysctls* are those of each container that shares it.
     """

@@ -383,8 +383,8 @@ class Network:
     #: The flag that holds. Older releases stored the option and ignored it: their networks may
     #: share a parent with others that have another flag, so they go on without one.
     ipvlan_flag: str = ""
-    #: What addresses of IPv6 are given of beside IPv4, *subnet_ipv6* first. Without any they are
-    #: paired: each has the place of its address of IPv4, which older releases understand, too.
+    #: What IPv6 addresses are given of beside IPv4, *subnet_ipv6* first. Without any they are
+    #: paired: each has the place of its IPv4 address, which older releases understand, too.
     pools_ipv6: tuple[Subnet, ...] = ()
     encrypted_by_default: bool = False  # by the swarm's setting, and not by its own option
 
@@ -394,7 +394,7 @@ class Network:
 
     @property
     def subnets(self) -> tuple[Subnet, ...]:
-        """What addresses are given of, in this order: subnets of IPv4, or of IPv6 alone."""
+        """What addresses are given of, in this order: IPv4 subnets, or of IPv6 alone."""
         first = Subnet(subnet=self.subnet, gateway=self.gateway, ip_range=self.spec.ip_range)
         return first, *self.spec.more
 

@@ -117,7 +117,7 @@ class Mount:
     subpath: str = ""  # volume: the part of it that is mounted
     options: tuple[str, ...] = ()  # tmpfs: nosuid, nodev, noexec, and values such as uid=5
     recursive: bool = True  # bind: with what is mounted below it
-    make_source: bool = False  # bind: a folder that the node does not have is made
+    make_source: bool = False  # bind: a directory that the node does not have is made
     writable_below: bool = False  # bind: *read_only* is not for what is mounted below it
 
 
@@ -359,7 +359,7 @@ class TaskTemplate:
         return () if self.network_mode else self.networks
 
     def takes_ipv6(self, network: str) -> bool:
-        """Whether a task can have an address of IPv6 on *network*."""
+        """Whether a task can have an IPv6 address on *network*."""
         options = next((one.options for one in self.networks if one.target == network), {})
         return takes_ipv6((container.sysctls for container in self.containers), options)
 
@@ -569,7 +569,7 @@ class NetworkSpec:
 
     @property
     def subnets(self) -> tuple[Subnet, ...]:
-        """Those that were asked for, but those of IPv6 beside IPv4."""
+        """Those that were asked for, but the IPv6 ones beside IPv4."""
         first = Subnet(subnet=self.subnet, gateway=self.gateway, ip_range=self.ip_range)
         return (*((first,) if self.subnet else ()), *self.more)
 

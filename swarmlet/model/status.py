@@ -61,7 +61,7 @@ class Observation:
     is when the next one is due, while the task waits for it. *opening*: it runs, and is not ready
     only because a hook runs or nothing listens yet on its ports. *listens*: on how many TCP ports,
     where neither its service nor its image names one; None: not counted, or too early to say.
-    *ipv6_ports*: at which of its ports, such as "80/tcp", it takes clients of IPv6 by the ingress
+    *ipv6_ports*: at which of its ports, such as "80/tcp", it takes IPv6 clients by the ingress
     network; None: too early to say. *held*: the most seconds for which it was ready, and then no
     longer; None: its node has not watched it from the start, or is of an older release.
     *ready_at*: when it became ready, by its node's monotonic clock (Hello.monotonic); None: it is

@@ -104,7 +104,7 @@ def length_of(address: str, subnet: str, *more: str) -> int:
 
 @lru_cache(1 << 12)
 def ipv6_beside(address: str, subnet: str, subnet_ipv6: str) -> IPv6Address:
-    """Return the address of IPv6 that who has *address* in *subnet* has in *subnet_ipv6*.
+    """Return the IPv6 address that who has *address* in *subnet* has in *subnet_ipv6*.
 
     It has the same place there, so nothing has to be allocated or told. An address before or after
     *subnet*, of another one of the network, has its place counted from there, too.
@@ -114,7 +114,7 @@ def ipv6_beside(address: str, subnet: str, subnet_ipv6: str) -> IPv6Address:
 
 
 def longest_beside(*subnets: str) -> int:
-    """Return the longest prefix of IPv6 with which ipv6_beside() has room for all of *subnets*."""
+    """Return the longest IPv6 prefix with which ipv6_beside() has room for all of *subnets*."""
     parsed = [ip_network(subnet) for subnet in subnets]
     span = max(int(one[-1]) for one in parsed) - min(int(one[0]) for one in parsed)
     return IPV6LENGTH - span.bit_length()

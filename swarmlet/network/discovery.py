@@ -41,7 +41,7 @@ def ip(text: str) -> IPAddress:
 
 
 def ipv6_of(network: NetworkView | None, address: IPAddress, given: str = "") -> IPv6Address | None:
-    """The address of IPv6 beside *address*, if the *network* has any: as *given*, or paired."""
+    """The IPv6 address beside *address*, if the *network* has any: as *given*, or paired."""
     if network is None or not network.subnet_ipv6:
         return None
     if given:
@@ -50,7 +50,7 @@ def ipv6_of(network: NetworkView | None, address: IPAddress, given: str = "") ->
 
 
 def _both(network: NetworkView, holder: EndpointView | ServiceNetwork) -> tuple[IPAddress, ...]:
-    """The address of *holder*, and that of IPv6."""
+    """The address of *holder*, and the IPv6 one."""
     own = ip(holder.address)
     other = ipv6_of(network, own, holder.address_ipv6)
     return (own,) if other is None else (own, other)
@@ -86,7 +86,7 @@ def _by_service(endpoints: Iterable[EndpointView], networks: Networks) -> _Ready
 def _served(
     network: NetworkView, entry: ServiceNetwork, tasks: Collection[IPAddress]
 ) -> Iterator[IPAddress]:
-    """A service's virtual address, and that of IPv6 unless its ready *tasks* have none."""
+    """A service's virtual address, and the IPv6 one unless its ready *tasks* have none."""
     for one in _both(network, entry):
         if not tasks or any(task.version == one.version for task in tasks):
             yield one

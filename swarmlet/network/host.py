@@ -199,7 +199,7 @@ class HostObserver:
         self.present: frozenset[Listener] = frozenset()  # at the last look
         self.listeners: frozenset[Listener] = frozenset()  # with those that may be back soon
         self.networks: frozenset[HostPrefix] = frozenset()
-        # Apart from those: a bridge may well have a piece of its LAN's prefix of IPv6.
+        # Apart from those: a bridge may well have a piece of its LAN's IPv6 prefix.
         self._links_ipv6: frozenset[HostPrefix] = frozenset()
         self._ingress_ipv6: IPNetwork | None = None
         self.overlap: HostPrefix | None = None  # this host's own addresses in that subnet

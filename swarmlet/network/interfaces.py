@@ -80,7 +80,7 @@ def source_toward(address: IPAddress) -> IPAddress | None:
 
 
 def prefer_lasting(probe: socket.socket) -> None:
-    """Have *probe* not take a temporary address of IPv6, which the host changes every day."""
+    """Have *probe* not take a temporary IPv6 address, which the host changes every day."""
     if probe.family == socket.AF_INET6:
         probe.setsockopt(socket.IPPROTO_IPV6, IPV6_ADDR_PREFERENCES, IPV6_PREFER_SRC_PUBLIC)
 

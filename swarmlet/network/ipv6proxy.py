@@ -273,7 +273,7 @@ class MeshServers(_Watcher):
             self.report(TaskId(task), seen)
 
 
-#: Ports that have a socket of their own. All further ones share that of the door SHARED.
+#: Ports that have a socket of their own. All further ones share that of SHARED.
 PORTS_MAX, SHARED = 500, 0
 #: So many ports in a row are neighbours.
 CROWD = 100
@@ -305,15 +305,15 @@ class ProxiedPort(NamedTuple):
     target_port: int
 
 
-#: Gives the door of a client, by the packed address that its packets came to and by its own.
+#: Gives the port of a client, by the packed address that its packets came to and by its own.
 _ProxiedPortOf: TypeAlias = Callable[[bytes, Any], ProxiedPort | None]
-#: The protocol, the port and the address of a door.
+#: The protocol, the port and the address of a port.
 _Place: TypeAlias = tuple[str, int, str]
-#: A client of UDP, the packed address that it sends to, and its door.
+#: A client of UDP, the packed address that it sends to, and its port.
 _Flow: TypeAlias = tuple[Any, bytes, ProxiedPort]
 
 
-def proxy_ports(topology: Topology, memo: Memo | None = None) -> list[ProxiedPort]:
+def proxied_ports(topology: Topology, memo: Memo | None = None) -> list[ProxiedPort]:
     """Return what this host answers by IPv6: all ports that are not of an IPv4 address."""
     ranked: list[tuple[int, ProxiedPort]] = []
     memo = memo or Memo()
@@ -337,7 +337,7 @@ def _ranked(
     places: Mapping[SandboxId, IPAddress],
     programs: Container[int],
 ) -> list[tuple[int, ProxiedPort]]:
-    """Return the doors of one protocol, each with the number of its neighbours.
+    """Return the ports of one protocol, each with the number of its neighbours.
 
     Those that stand alone come first, so that a range leaves the others their sockets.
     """
@@ -363,7 +363,7 @@ def _ranked(
 
 
 def _by_sockets(ranked: list[ProxiedPort]) -> dict[ProxiedPort, dict[int, ProxiedPort]]:
-    """Return the doors that have a socket, each with those that it answers by their ports."""
+    """Return the ports that have a socket, each with those that it answers by their ports."""
     found = {proxied: {proxied.port: proxied} for proxied in ranked[:PORTS_MAX]}
     for place, some in groupby(ranked[PORTS_MAX:], attrgetter("protocol", "address")):
         found.setdefault(ProxiedPort(SHARED, *place, "", 0), {}).update((d.port, d) for d in some)
@@ -393,7 +393,7 @@ class _Open:
     port: int
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     is_served: bool = False
-    proxy_ports: Mapping[int, ProxiedPort] = field(default_factory=dict)
+    proxied_ports: Mapping[int, ProxiedPort] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -435,7 +435,7 @@ class Ipv6Proxy:
         if topology is not None:
             ports = topology.host_ports, topology.published_ports
             basis = ports, topology.port_addresses, topology.listeners
-            wanted = self._memo.make("doors", basis, partial(self._wanted, topology))
+            wanted = self._memo.make("ports", basis, partial(self._wanted, topology))
             live = {pool for pool in topology.ports_by_pool if mesh_backends(topology, pool)}
             served = self._memo.make("served", (ports, live), partial(_served, topology, live))
         for proxied in self._open.keys() - wanted.keys():
@@ -444,7 +444,7 @@ class Ipv6Proxy:
             one.socket.close()
         self._open_missing(wanted)
         for proxied, one in self._open.items():
-            one.proxy_ports = wanted[proxied]
+            one.proxied_ports = wanted[proxied]
         self._bell.ring()
         sockets = {proxied: one.port for proxied, one in self._open.items()}
         make = partial(self._redirects, served, servers or {})
@@ -452,7 +452,7 @@ class Ipv6Proxy:
 
     def _wanted(self, topology: Topology) -> dict[ProxiedPort, dict[int, ProxiedPort]]:
         self._proxied_memo.turn()
-        return _by_sockets(proxy_ports(topology, self._proxied_memo))
+        return _by_sockets(proxied_ports(topology, self._proxied_memo))
 
     def _redirects(self, served: Collection[_Place], servers: Servers) -> tuple[Redirect, ...]:
         """A port of the mesh that is not *served* keeps its socket: a task may be draining."""
@@ -462,7 +462,7 @@ class Ipv6Proxy:
             protocol, onward = Protocol(proxied.protocol), _onward(proxied, servers)
             within = None if proxied.address == EVERYWHERE else ip_network(proxied.address)
             to_socket = partial(Redirect, protocol=protocol, to=one.port, within=within)
-            for port, behind in one.proxy_ports.items():
+            for port, behind in one.proxied_ports.items():
                 place = proxied.protocol, port, proxied.address
                 is_closed = behind.target in (RELAY, RELAY_OF_ALL) and place not in served
                 make = partial(to_socket, port=port, is_closed=is_closed, onward=onward)
@@ -498,7 +498,7 @@ class Ipv6Proxy:
 
 
 def _onward(proxied: ProxiedPort, servers: Servers) -> tuple[IPv6Address, int] | None:
-    """Each takes a rule, so the ports behind the door SHARED, which has no target, have none."""
+    """Each takes a rule, so the ports behind SHARED, which has no target, have none."""
     address = servers.get((proxied.target, (Protocol(proxied.protocol), proxied.target_port)))
     return (address, proxied.target_port) if address else None
 
@@ -537,7 +537,7 @@ async def _serve(proxied: ProxiedPort, one: _Open, spare: _Spare, boundary: Boun
                 )
             except OSError:
                 return None
-            return one.proxy_ports.get(asked)
+            return one.proxied_ports.get(asked)
 
         # The socket stays open after a fault: the host's rules lead to its port.
         await boundary.keep_up(serve, one.socket, proxied_port_of)
@@ -626,7 +626,7 @@ async def _serve_datagrams(sock: trio.socket.SocketType, proxied_port_of: _Proxi
             del clients[flow]
 
     async def admit(flow: _Flow, proxied: ProxiedPort) -> None:
-        # A resolver asks each question from another port: to refuse new ones would close the door.
+        # A resolver asks each question from another port: to refuse new ones would cut it off.
         if len(clients) >= CLIENTS_MAX:
             _, (_, longest_silent) = clients.popitem(last=False)
             longest_silent.cancel()
@@ -639,7 +639,7 @@ async def _serve_datagrams(sock: trio.socket.SocketType, proxied_port_of: _Proxi
 
     async with trio.open_nursery() as nursery:
         while True:
-            # No descriptor, no route, or the door has just closed: only this datagram is lost.
+            # No descriptor, no route, or the port has just closed: only this datagram is lost.
             with suppress(OSError):
                 data, said, _, client = await sock.recvmsg(
                     PIECE_BYTES, socket.CMSG_SPACE(_PKTINFO.size)

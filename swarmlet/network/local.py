@@ -37,7 +37,7 @@ from swarmlet.util.records import dataclass
 
 @lru_cache(1)
 def ipv6_beyond(gateway: IPNetwork) -> IPv6Network:
-    """Return the subnet of IPv6 between a host and its containers, beside *gateway*.
+    """Return the IPv6 subnet between a host and its containers, beside *gateway*.
 
     Unique local addresses (RFC 4193) that no other host hears of: what leaves has the host's own.
     """
@@ -252,7 +252,7 @@ def manages_network(container: Rights) -> bool:
 def is_router(container: Rights) -> bool:
     """Whether it may forward between its networks.
 
-    The switch of IPv6 counts for IPv4, too: with Docker a router of both needs no other.
+    The IPv6 switch counts for IPv4, too: with Docker a router of both needs no other.
     """
     added = {name.upper().removeprefix("CAP_") for name in container.capabilities_add}
     switched_on = (name for name, value in _sysctls(container).items() if value != "0")

@@ -54,7 +54,7 @@ class Echo:
     async def send(self, size_bytes: int = 0) -> None:
         """A request that cannot leave this host is lost, like one that does not arrive."""
         kind = REQUEST[self._version]
-        # Zeros add nothing to a checksum; that of IPv6 the kernel fills in.
+        # Zeros add nothing to a checksum; the IPv6 one the kernel fills in.
         checksum = _checksum(HEAD.pack(kind, 0, 0, self._identity)) if self._version == 4 else 0
         zeros = bytes(max(size_bytes - IP_HEAD_BYTES[self._version] - HEAD.size, 0))
         with suppress(OSError):

@@ -53,7 +53,7 @@ async def bound_addresses(pid: int, port: int) -> list[str]:
 
 
 async def own_addresses(pid: int) -> list[str]:
-    """Return the addresses at which others reach *pid*, those of IPv4 first. Raises OSError."""
+    """Return the addresses at which others reach *pid*, the IPv4 ones first. Raises OSError."""
 
     def read() -> list[str]:
         with NetlinkSocket() as sock:

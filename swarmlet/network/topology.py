@@ -208,7 +208,7 @@ def build(
         here = ip(nodes[own].data_address)  # as the others were told
     vteps = {id_: ip(place_of(node, here)) for id_, node in nodes.items() if node.address}
     vteps[own] = here
-    # Hosts that reach each other by IPv4 and by IPv6 have no network in common.
+    # Hosts that reach each other over IPv4 and over IPv6 have no network in common.
     vteps = {id_: vtep for id_, vtep in vteps.items() if vtep.version == vteps[own].version}
     networks = {network.id: network for network in assignment.all(Kind.NETWORK, NetworkView)}
     silent = {node for node in masked if node in vteps and node != own}
@@ -526,7 +526,7 @@ def _ports_of(service: ServiceView, backends: Collection[EndpointView]) -> Itera
 def _with_ipv6(
     ports: Iterable[PublishedPort], backends: Iterable[EndpointView], ingress: NetworkView
 ) -> Iterator[PublishedPort]:
-    """Give backends of IPv6 to those of a service's *ports* at which all its tasks take that.
+    """Give IPv6 backends to those of a service's *ports* at which all its tasks take that.
 
     Otherwise a few tasks would get all those clients. One that has not told yet does not count.
     """
@@ -577,7 +577,7 @@ def _host_ports(tasks: Iterable[TaskAssignment]) -> Iterable[HostPort]:
 
 
 def _within(port: PortConfig) -> IPNetwork | None:
-    if port.ip == "0.0.0.0":  # all addresses of IPv4, as with `run -p`
+    if port.ip == "0.0.0.0":  # all IPv4 addresses, as with `run -p`
         return ipaddress.ip_network("0.0.0.0/0")
     return ipaddress.ip_network(port.ip) if port.ip else None
 

@@ -10,7 +10,7 @@ The life of one container, from the call to the last trace:
 1. The agent writes a `ContainerSpec` (spec.py), in the words of the OCI runtime specification.
 2. `plan()` turns it into steps (plan.py, steps.py): pure, the order is the documentation.
 3. `Supervisor.create` (supervisor.py) leaves state.json and does the plan's steps on the host
-   (hoststeps.py): folders, FIFOs, cgroups with limits, device rules.
+   (hoststeps.py): directories, FIFOs, cgroups with limits, device rules.
 4. The zygote (zygote.py, server.py) clones itself with clone3 into new namespaces and the
    cgroup2 (cloning.py). The child (child.py) does the steps of its birth: joins v1 groups, takes
    detached copies of what comes from the host, mounts the overlay, pivots into it, and only inside
@@ -19,11 +19,11 @@ The life of one container, from the call to the last trace:
 5. `start` lets it launch: limits, user, capabilities, no_new_privs, the seccomp filter, execve.
 6. The zygote takes its output to the log and to attached clients (pump.py, jsonfile.py), reaps it
    and tells the daemon, which sees whether the memory limit killed it and answers `wait`.
-7. `remove` does the removal's steps: the group killed and gone, the folders gone.
+7. `remove` does the removal's steps: the group killed and gone, the directories gone.
 
 Invariants:
 
-- state.json is there before anything else and goes first, its folder comes first and goes last:
+- state.json is there before anything else and goes first, its directory comes first and goes last:
   whatever dies between two steps, the next daemon finds the container and finishes or removes it.
 - Nothing of a container is mounted in the host's mount namespace.
 - The daemon never forks; the zygote has one thread and no module beyond the standard library.
@@ -38,7 +38,7 @@ What survives what:
 | the daemon | nothing; the next one lists the zygote's and reads state.json |
 | the zygote | they run on, their output waits in FIFOs; the next one adopts them (exits.py) |
 | both | the same; an exit in between is read from exit.json, /proc or the pidfd, or is "lost" |
-| the host | their logs and folders are found as exited and lost |
+| the host | their logs and directories are found as exited and lost |
 
 Where we differ from runc: mounts are attached after the pivot, from detached trees, where runc
 checks every target path; device rules are eBPF on cgroup2 also beside cgroup v1; joins of v1

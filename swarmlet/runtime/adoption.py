@@ -33,10 +33,10 @@ DEATH_SECONDS, DEATH_SECONDS_MIN = 2.0, 0.05
 
 
 async def load(table: ContainerTable) -> None:
-    """Read what earlier daemons left; folders without a whole state file are removed."""
+    """Read what earlier daemons left; directories without a whole state file are removed."""
     folder = table.state_dir / "containers"
     deadline = trio.current_time() + DEATH_SECONDS
-    # The folder may be a disk of its own, with a lost+found.
+    # The directory may be a disk of its own, with a lost+found.
     for name in filter(is_container_id, await trio.to_thread.run_sync(os.listdir, folder)):
         with table.contained(name):
             state = await trio.to_thread.run_sync(read_state, str(folder / name))
@@ -151,7 +151,7 @@ async def _adopt_orphan(table: ContainerTable, client: Client, record: Record) -
     left = await trio.to_thread.run_sync(read_exit, table.place_of(state.id).state)
     status = record.state.status
     if status is Status.REMOVING:
-        return  # since its folder was read: its removal ends what is left
+        return  # since its directory was read: its removal ends what is left
     if left is None and state.boot_id == table.boot_id and status.running:
         streams = table.streams_of(state.id, state.spec)
         answer = await client.request(

@@ -253,7 +253,8 @@ class Child(Launcher):
 
     def pivot_root(self, root: str) -> None:
         self.kernel.chdir(root)
-        # pivot_root(2), NOTES: "." twice stacks the old root on the new one, and needs no folder.
+        # pivot_root(2), NOTES: "." twice stacks the old root on the new one, and needs no
+        # directory.
         self.kernel.pivot_root(".", ".")
         self.kernel.umount(".", syscalls.MNT_DETACH)
         self.kernel.chdir("/")
@@ -361,7 +362,7 @@ class Child(Launcher):
         while left:
             left = left[self.kernel.write(fd, left) :]
         self.kernel.close(fd)
-        # The folders that it makes for mounts are for everyone in the container. For an exec it
+        # The directories that it makes for mounts are for everyone in the container. For an exec it
         # makes none, and runc 1.1.5 passes on its own umask in the place of the document's.
         self.kernel.umask(process["user"].get("umask", 0o022) if process is document else 0o022)
 
@@ -378,7 +379,7 @@ class Child(Launcher):
             self._write_file(path, str(value).encode())
 
     def mask_paths(self, paths: list[str]) -> None:
-        nothing = ""  # the first folder that is masked: the others show the same
+        nothing = ""  # the first directory that is masked: the others show the same
         for path in paths:
             kind = self._kind(path)
             if kind == stat.S_IFDIR and not nothing:

@@ -1,6 +1,6 @@
 """The daemon's end of the conversation with the zygote (the table is in zygote.py).
 
-`connect` finds the zygote of a run folder or starts it. `Client.run` is the one reader of the
+`connect` finds the zygote of a run directory or starts it. `Client.run` is the one reader of the
 socket: it hands answers to the tasks that wait for them and events to the supervisor.
 """
 
@@ -209,7 +209,7 @@ def _try_connect(run_dir: Path) -> socket.socket | None:
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
     folder = os.open(run_dir, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        # unix(7): an address has 108 bytes, a run folder may have more.
+        # unix(7): an address has 108 bytes, a run directory may have more.
         sock.connect(f"/proc/self/fd/{folder}/{SOCKET}")
     except FileNotFoundError, ConnectionRefusedError:
         sock.close()

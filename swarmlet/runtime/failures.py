@@ -48,7 +48,7 @@ OF_SUBPATH = {
         "those in a subpath must be relative and stay in the volume",
     ),
 }
-#: A mount point or the working folder is missing, and cannot be made.
+#: A mount point or the working directory is missing, and cannot be made.
 IN_READ_ONLY = "if it is within a read-only mount, make it in that mount's source first"
 #: step (None is any), errno: what to do. The first that fits is said.
 ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (

@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 
 class DescriptorStore:
-    """The sockets of one run folder's zygote, by name.
+    """The sockets of one run directory's zygote, by name.
 
     A zygote that was lost is given them again when the next one is there. Until then nothing can
     be kept or taken, which costs no more than the sockets.

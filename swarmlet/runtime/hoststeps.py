@@ -159,7 +159,7 @@ def _hold_tree(step: HoldTree) -> int:
 
 
 def make_directory(path: str, mode: int = 0o700) -> None:
-    """Make *path* and its missing parents; an existing folder is left as it is."""
+    """Make *path* and its missing parents; an existing directory is left as it is."""
     try:
         os.mkdir(path, mode)
     except FileExistsError:

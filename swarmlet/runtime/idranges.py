@@ -55,7 +55,7 @@ _KERNELS_OWN = (
 #: The kernel's own file systems: in a user namespace they are shown unmapped.
 KERNELS_OWN = frozenset(_KERNELS_OWN.split())
 
-#: Folders of proc and sysfs that the kernel keeps empty, for a file system to be mounted on.
+#: Directories of proc and sysfs that the kernel keeps empty, for a file system to be mounted on.
 MOUNT_POINTS = (
     "/sys/fs/binfmt_misc",
     "/fs/nfsd",
@@ -145,7 +145,7 @@ def read_owner(network: str, folder: str) -> IdMapping | None:
             os.close(tree)
     finally:
         os.close(users)
-    # The folder is root's: its owner in the mapped mount is the namespace's root.
+    # The directory is root's: its owner in the mapped mount is the namespace's root.
     return IdMapping(container_id=0, host_id=mapped.st_uid, size=RANGE_SIZE)
 
 
@@ -189,7 +189,7 @@ def is_visible(fstype: str, mountinfo: str) -> bool:
 
     The kernel lets it if one such mount, which can be written to, shows everything already, so
     that no other mount covers any of its files (mount_too_revealing in fs/namespace.c). Those on
-    folders that are there to be mounted on do not count.
+    directories that are there to be mounted on do not count.
     """
     whole, covered = set(), set()
     for one in mounts_in(mountinfo):

@@ -137,8 +137,9 @@ class Launcher:
         try:
             self.kernel.chdir(path)
         except PermissionError:
-            # As with runc, a user may start in a folder that only root can enter: `-u 1000` for an
-            # image with WORKDIR /root. The change of user has left root's capabilities permitted.
+            # As with runc, a user may start in a directory that only root can enter: `-u 1000` for
+            # an image with WORKDIR /root. The change of user has left root's capabilities
+            # permitted.
             _, permitted, inheritable = self.kernel.capget()
             self.kernel.capset(permitted, permitted, inheritable)
             self.kernel.chdir(path)

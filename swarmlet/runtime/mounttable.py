@@ -12,7 +12,7 @@ ESCAPES = (("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\"))
 
 
 class Line:
-    """One mount: the folder *root* of a file system is to be seen at *target*."""
+    """One mount: the directory *root* of a file system is to be seen at *target*."""
 
     __slots__ = (
         *("number", "parent", "device", "root", "target", "writable", "propagation"),

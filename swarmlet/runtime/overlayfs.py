@@ -1,8 +1,8 @@
 """The options of every overlay that is mounted here.
 
 Some kernels are built, or told by /sys/module/overlay/parameters, to keep only what differs of a
-file whose mode changed (metacopy), and only the way to a folder that was renamed (redirect_dir). A
-writable layer is then worth nothing without the very layers that it was written on, and `commit`,
+file whose mode changed (metacopy), and only the way to a directory that was renamed (redirect_dir).
+A writable layer is then worth nothing without the very layers that it was written on, and `commit`,
 `diff` and `export` would show empty files. So both are always off, whatever the kernel's defaults.
 """
 

@@ -10,7 +10,7 @@ Paths of one container:
                             upper/ work/      the writable layer
                             devices/          nodes for a user namespace
     <run>/containers/<id>/      stdout stderr         FIFOs
-    <run>/mnt/                  empty folders to mount on, of all containers
+    <run>/mnt/                  empty directories to mount on, of all containers
 """
 
 from __future__ import annotations
@@ -181,7 +181,7 @@ def prepare(spec: ContainerSpec, driver: Driver, place: Place) -> list[HostStep]
 
     The caller has written the state file before: from here on everything can be found again.
     """
-    # In a folder of root's, so open to all: a child in a user namespace opens them before it is
+    # In a directory of root's, so open to all: a child in a user namespace opens them before it is
     # their owner. They are the container's, since entrypoints run chmod or chown on /dev/stdout.
     fifo_mode = 0o666 if spec.own_users else 0o600
     owner = spec.host_uid(0), spec.host_gid(0)
@@ -351,7 +351,7 @@ def module_paths(process: Process) -> tuple[str, ...]:
     command = process.args[0]
     if not command.endswith(MODULE_SUFFIX):
         return ()
-    # Images name it without a folder and mean the one that they start in.
+    # Images name it without a directory and mean the one that they start in.
     folders = [process.cwd]
     if "/" not in command:
         entries = (entry.partition("=") for entry in process.env)
@@ -447,7 +447,7 @@ def exec_plan(
 
     The zygote bears it in the container's PID namespace and cgroup2 and passes it its streams;
     the rest of the confinement is the same as the container's own. A process that is a module of
-    WebAssembly needs *state*, the container's folder.
+    WebAssembly needs *state*, the container's directory.
     """
     validate_process(process)
     own = spec.process
@@ -488,8 +488,8 @@ def entry(
 def removal(driver: Driver, place: Place) -> list[HostStep]:
     """Return what removes a container: any of it may be gone already.
 
-    It needs neither the spec nor the zygote. The state file goes first and its folder last: a
-    folder without one is what a removal left that was cut off, and is removed.
+    It needs neither the spec nor the zygote. The state file goes first and its directory last: a
+    directory without one is what a removal left that was cut off, and is removed.
     """
     steps: list[HostStep] = [RemoveFile(f"{place.state}/{STATE_FILE}")]
     return [*steps, *_removal_of_processes(driver, place), RemoveTree(place.state)]

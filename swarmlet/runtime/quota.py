@@ -1,7 +1,7 @@
-"""A limit of what lies in folders, by the project quota of their file system (quotactl_fd(2)).
+"""A limit of what lies in directories, by the project quota of their file system (quotactl_fd(2)).
 
-ext4 and xfs have it where they are mounted with `prjquota`. All folders of one limit belong to one
-project, which whatever is made in them inherits; overlayfs renames from one to the other, which
+ext4 and xfs have it where they are mounted with `prjquota`. All directories of one limit belong to
+one project, which whatever is made in them inherits; overlayfs renames from one to the other, which
 the kernel allows within a project only.
 
 Sync: call it in a worker thread.

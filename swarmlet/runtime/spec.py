@@ -162,7 +162,7 @@ class ContainerSpec:
     def without_host_names(self) -> ContainerSpec:
         """Return the spec without its copy of the host's /etc/hosts, which may have megabytes.
 
-        Once the container is made, the file in its folder has the text.
+        Once the container is made, the file in its directory has the text.
         """
         return changed(self, hosts="") if self.hosts and self.namespaces.network == "host" else self
 

@@ -1,8 +1,8 @@
 """What is known of a container, and the file that a daemon leaves for the next one.
 
 `ContainerState` is the frozen picture that the supervisor shows. `state.json` in the container's
-state folder is written before each transition of the daemon's; a new one replaces the old one as a
-whole, and half a first one counts as none. The zygote notes in life.json that the command was
+state directory is written before each transition of the daemon's; a new one replaces the old one as
+a whole, and half a first one counts as none. The zygote notes in life.json that the command was
 started, in exit.json how it ended. None is fsynced, against the rule for other files: what they
 describe ends with the machine's power, and a file that a power cut emptied only says that its
 container is to be removed. The contents of secret files are never in them.

@@ -31,9 +31,9 @@ if TYPE_CHECKING:
 class LoadModule:
     """Have the engine, and the module at one of *paths* in *layers*.
 
-    The engine is the package in one of the folders *packages*, or else *program*, a name to be
-    looked for in the folders *search*. A path of a program goes before the package. *folder* of the
-    host keeps what modules were compiled to. Each of the engine's pools has a thread for each
+    The engine is the package in one of the directories *packages*, or else *program*, a name to be
+    looked for in the directories *search*. A path of a program goes before the package. *folder* of
+    the host keeps what modules were compiled to. Each of the engine's pools has a thread for each
     processor, but at most *threads* unless that is 0.
     """
 
@@ -96,7 +96,7 @@ class LoadMonitor:
 class RunMachine:
     """Run a machine in the place of Execute: *plan* is that of its command.
 
-    *qemu* is its command without a card, which *network* adds; *setup* is for guest.py.
+    *qemu* is its command without an interface, which *network* adds; *setup* is for guest.py.
     """
 
     qemu: tuple[str, ...]
@@ -283,7 +283,7 @@ class SetPropagation:
 
 @value
 class EnterFolder:
-    """Make the host's folder *path* the current one: later steps name what is in it."""
+    """Make the host's directory *path* the current one: later steps name what is in it."""
 
     path: str
 
@@ -395,7 +395,7 @@ class EnsureDirectory:
 
 @value
 class MakeFolder:
-    """Make the folder *path* on a file system of our own, where nothing else can be."""
+    """Make the directory *path* on a file system of our own, where nothing else can be."""
 
     path: str
     mode: int

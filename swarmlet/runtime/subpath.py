@@ -1,4 +1,4 @@
-"""A part of a folder that may belong to others, whose links must lead nowhere else.
+"""A part of a directory that may belong to others, whose links must lead nowhere else.
 
 Stdlib only: the processes that become containers have it.
 """
@@ -43,7 +43,7 @@ def part_of(folder: str, subpath: str, *, links_max: int = LINKS_MAX) -> Iterato
 def _walk(way: list[int], subpath: str, links_left: int) -> None:
     """Add a descriptor to *way* for each step down to *subpath*.
 
-    The kernel is never asked to follow a link or "..": others may change the folder meanwhile.
+    The kernel is never asked to follow a link or "..": others may change the directory meanwhile.
     """
     refused = OSError(errno.ELOOP, os.strerror(errno.ELOOP))
     names = subpath.split("/")
@@ -65,7 +65,7 @@ def _walk(way: list[int], subpath: str, links_left: int) -> None:
 
 
 def make_part(folder: str, subpath: str) -> None:
-    """Make the folders of *subpath* that are missing, as open to others as what they are in.
+    """Make the directories of *subpath* that are missing, as open to others as what they are in.
 
     Raises OSError, as part_of() does.
     """

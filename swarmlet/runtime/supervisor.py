@@ -451,7 +451,7 @@ class Supervisor:
         assert container_id, "the directory of no container is that of all"
         record = self.table.records.get(container_id)
         if record is None:
-            # Also one that is not in the table: its id is enough to find its folders.
+            # Also one that is not in the table: its id is enough to find its directories.
             await self.table.execute(container_id, self.table.removal_of(container_id))
             return
         async with record.lock:

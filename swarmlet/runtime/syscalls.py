@@ -583,4 +583,4 @@ def add_watch(fd: int, path: str, mask: int) -> int:
 
 
 def remove_watch(fd: int, number: int) -> None:
-    _libc.inotify_rm_watch(fd, number)  # fails only if the watch has gone with its folder
+    _libc.inotify_rm_watch(fd, number)  # fails only if the watch has gone with its directory

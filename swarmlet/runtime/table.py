@@ -163,7 +163,7 @@ class ExecEnd:
 
 
 class ContainerTable:
-    """All containers under one run folder, state folder and cgroup. One task runs `run`."""
+    """All containers under one run directory, state directory and cgroup. One task runs `run`."""
 
     #: where the journal listens
     journal = journal.SOCKET
@@ -337,7 +337,7 @@ class ContainerTable:
         )
 
     def _is_of_this_boot(self, state: ContainerState) -> bool:
-        """A host that is a container itself keeps its boot id, but not its run folder."""
+        """A host that is a container itself keeps its boot id, but not its run directory."""
         return state.boot_id == self.boot_id and os.path.isdir(self.place_of(state.id).run)
 
     def change(self, record: Record, **changes: Any) -> None:
@@ -479,7 +479,7 @@ class ContainerTable:
         steps = removal(self.driver, self.place_of(container_id))
         known = self.records.get(container_id)
         if known is None or known.state.spec.runtime:
-            # Before the last folder, by which remains are found.
+            # Before the last directory, by which remains are found.
             steps[-1:-1] = self.driver.others(container_id)
         return steps
 

@@ -46,7 +46,7 @@ SYSTEM_FOLDERS = ("/proc", "/dev", "/sys")
 #: Files that only tell how large the machine is; lxcfs has others for them, by the container's
 #: limits. The runtime reads none of them.
 PROC_VIEWS = ("cpuinfo", "diskstats", "loadavg", "meminfo", "slabinfo", "stat", "swaps", "uptime")
-#: Folders about the host's hardware, which a tmpfs may hide. Nor does it read these.
+#: Directories about the host's hardware, which a tmpfs may hide. Nor does it read these.
 PROC_HARDWARE = ("acpi", "asound", "scsi")
 
 

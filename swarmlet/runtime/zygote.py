@@ -1,9 +1,9 @@
 """The zygote: one process a host, makes the containers, is their parent, outlives daemons.
 
 Single-threaded, so that it may fork; stdlib only and few of its modules, so that it stays small.
-It is started by the supervisor (`main`), detaches, takes the lock in its run folder (a second one
-finds it held and leaves) and listens. It knows no specs: a request carries a plan as a descriptor,
-which only the child reads, so no secret ever lies in the zygote's memory.
+It is started by the supervisor (`main`), detaches, takes the lock in its run directory (a second
+one finds it held and leaves) and listens. It knows no specs: a request carries a plan as a
+descriptor, which only the child reads, so no secret ever lies in the zygote's memory.
 
 One request a SEQPACKET message, JSON, with descriptors beside it; the answer bears the same `seq`:
 
@@ -32,8 +32,8 @@ One request a SEQPACKET message, JSON, with descriptors beside it; the answer be
 | stop | | none: the zygote ends, its containers go on |
 
 "The streams" are stdin (whether it has one), stdout, stderr (paths of FIFOs), terminal, log (its
-driver and the parameters of JsonFileLog or JournalLog, or null) and folder, where the zygote notes
-the start and the exit.
+driver and the parameters of JsonFileLog or JournalLog, or null) and directory, where the zygote
+notes the start and the exit.
 
 `{"event": "exited", …facts}` goes to every connection when a process has ended and its output has
 been taken. A failed request is answered by `{"seq": n, "failed": {step, errno, text, path}}`.
@@ -527,7 +527,7 @@ class Zygote:
 
 
 def listen(run_dir: str) -> socket.socket | None:
-    """Take the run folder and listen in it; None when another zygote has it already."""
+    """Take the run directory and listen in it; None when another zygote has it already."""
     lock = os.open(f"{run_dir}/{LOCK}", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -538,7 +538,7 @@ def listen(run_dir: str) -> socket.socket | None:
     os.ftruncate(lock, 0)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
     folder = os.open(run_dir, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    # unix(7): an address has 108 bytes, a run folder may have more.
+    # unix(7): an address has 108 bytes, a run directory may have more.
     address = f"/proc/self/fd/{folder}/{SOCKET}"
     with contextlib.suppress(FileNotFoundError):
         os.unlink(address)

@@ -28,7 +28,7 @@ UNIT = Path("/etc/systemd/system/swarmlet.service")
 CONFIG = Path("/etc/swarmlet/swarmlet.toml")
 #: The daemon's ports when it is told no others.
 PORT, DATA_PATH_PORT = 7947, 4789
-#: sd_booted(3): this folder exists if and only if systemd is the init of this machine.
+#: sd_booted(3): this directory exists if and only if systemd is the init of this machine.
 BOOTED = Path("/run/systemd/system")
 #: Seconds of silence after which systemd kills a daemon whose loop hangs, and starts it again. The
 #: daemon asks for more when it starts (HANGS_AFTER in swarmlet/daemon/main.py).
@@ -109,7 +109,7 @@ def places_in(settings: Mapping[str, str]) -> Places:
     """Where a daemon with these *settings* has its things. Pure."""
 
     def folder(name: str, usual: Path) -> Path:
-        # No daemon starts with a relative one, and here it would mean a folder of the user's.
+        # No daemon starts with a relative one, and here it would mean a directory of the user's.
         given = Path(settings.get(name, ""))
         return given if given.is_absolute() else usual
 

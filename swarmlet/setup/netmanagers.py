@@ -33,7 +33,7 @@ class DropIn:
     service: str
     file: str  # below ETC
     settings: str
-    notes: str  # below RUN: a folder with a file for each interface's index
+    notes: str  # below RUN: a directory with a file for each interface's index
     taken: str  # a pattern for a line there
 
     @property

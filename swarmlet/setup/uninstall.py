@@ -1,9 +1,9 @@
-"""Take swarmlet off this machine: its service, processes, network, mounts, cgroups and folders.
+"""Take swarmlet off this machine: its service, processes, network, mounts, cgroups and directories.
 
 Needs no daemon that answers: what is ours is known by where it is (the daemon's entries of the
-state and run folders, the cgroups of the containers there) or by its name (links whose alias begins
-with the prefix, nft tables of that name, routing rules with our marks). So it also clears up after
-a daemon that crashed. Twice is as good as once. Nothing that is not ours is touched.
+state and run directories, the cgroups of the containers there) or by its name (links whose alias
+begins with the prefix, nft tables of that name, routing rules with our marks). So it also clears up
+after a daemon that crashed. Twice is as good as once. Nothing that is not ours is touched.
 
 The unit alone may say where the state and the cgroups are. So it goes last, and stays when anything
 else does: a second run need not know where the first was cut off.
@@ -54,8 +54,8 @@ HALT_SECONDS = 340.0
 ENDED_AT_ONCE = 512
 #: Volumes that are named before they are removed, and files that are named because they stay.
 NAMES_MAX = 10
-#: What daemons of this and of earlier releases make in their folders. These may be a disk or /run,
-#: with files of others beside ours.
+#: What daemons of this and of earlier releases make in their directories. These may be a disk or
+#: /run, with files of others beside ours.
 STATE_ENTRIES = (
     *("lock", "node.json", "copy-of", "identity", "raft", "network", "wireguard", "detour"),
     *("agent.db", "agent.db-wal", "agent.db-shm", "agent.db-journal", "agent.db.damaged"),
@@ -90,7 +90,7 @@ def uninstall(places: Places, *, purge: bool, report: Report) -> list[str]:
     left += remove_network(places, report)
     left += remove_addresses(places, report)
     running += remove_cgroups(places, report)
-    if running:  # it may still write there, and only the folders tell a second run its cgroups
+    if running:  # it may still write there, and only the directories tell a second run its cgroups
         return running + left
     left += remove_folder(places.run_dir, RUN_ENTRIES, mounts_below(places), report)
     if purge:
@@ -156,7 +156,7 @@ def is_within(path: str, beginnings: tuple[str, ...]) -> bool:
 def remove_folder(
     folder: Path, names: Sequence[str], mounts: list[str], report: Report
 ) -> list[str]:
-    """Remove *names* from *folder*, and then the folder if that was all.
+    """Remove *names* from *folder*, and then the directory if that was all.
 
     An entry with a mount in it stays: those files are not ours.
     """
@@ -366,7 +366,7 @@ def signal_and_wait(
     return sorted(rest)
 
 
-# Control groups: folders below some mounts, on version 1, version 2 and the mixture alike.
+# Control groups: directories below some mounts, on version 1, version 2 and the mixture alike.
 
 
 def groups_of(places: Places) -> list[str]:
@@ -451,8 +451,8 @@ def remove_cgroups(places: Places, report: Report) -> list[str]:
 def mounts_below(places: Places) -> list[str]:
     """Mount points within our entries, the newest first.
 
-    Not the two folders themselves: a disk that the user mounted there is the user's. Nor what lies
-    covered under such a disk, where no path leads.
+    Not the two directories themselves: a disk that the user mounted there is the user's. Nor what
+    lies covered under such a disk, where no path leads.
     """
     ours, mounts = all_entries(places), mounts_in(read_mountinfo())
     covers = {(one.parent, one.target) for one in mounts if not is_within(one.target, ours)}

@@ -19,6 +19,6 @@ def is_loopback(host: str) -> bool:
 
 
 def without_port(authority: str) -> str:
-    """The host that a `Host` header names; an address of IPv6 keeps its brackets."""
+    """The host that a `Host` header names; an IPv6 address keeps its brackets."""
     host, colon, port = authority.rpartition(":")
     return host if colon and not port.strip("0123456789") else authority

@@ -63,16 +63,16 @@ What is left out
 
 Map
     messages, config, events        the words: what is said, what can be set, what happens
-    knobs                           settings as people write them, and their bounds
+    settings                        settings as people write them, and their bounds
     members, antientropy            the table, its order and its digests
-    awareness, suspicion            Lifeguard's two formulas
+    lifeguard                       Lifeguard's two formulas
     probing, contacts, moves        asking: whom, when, and what silence means
     membership, dissemination       the rules of news; the queue of rumours, the budget of bytes
     exchanges                       comparing whole tables: when, with whom, what is said
     userevents                      users' broadcasts
     core                            Swim.step(event) -> actions: all of the above, pure
     roundtrips                      how far away the others are, by their answers
-    sealing, errorqueue, streams    the envelope, refused packets, conversations
+    sealing, datagrams, streams     encryption, and the UDP and TCP sockets
     views, reports                  what others get to see
     gossip                          Gossip: the Trio shell. Start reading here, or in core
 

@@ -1,4 +1,4 @@
-"""The knobs of the protocol, their formulas and the presets.
+"""The settings of the protocol, their formulas and the presets.
 
 Pure. Durations are ticks of TICK seconds. One length of tick serves every preset, so that a
 change of settings in a running member does not stretch the timers that are under way.
@@ -212,7 +212,7 @@ def configure(preset: str, overrides: Mapping[str, Any]) -> Config:
     """Return *preset* with *overrides* by the names of Config's fields.
 
     Raises:
-        ValueError: no such preset, no such knob, or a value that it cannot take.
+        ValueError: no such preset, no such setting, or a value that it cannot take.
     """
     if preset not in PRESETS:
         raise ValueError(f"{preset!r} is not one of the presets {', '.join(PRESETS)}")

@@ -3,7 +3,7 @@
 Pure: no socket, no clock, no randomness of its own. The shell calls step() with each thing that
 happens and performs the actions that come back, in order. Time is a count of ticks.
 
-Here stand the door, the rhythm of a tick and the answers to packets. The rules about members
+This file has step(), the work of each tick and the answers to packets. The rules about members
 are in membership.py, probes in probing.py, joining and healing in contacts.py, changes of
 address in moves.py, the queue of rumours in dissemination.py.
 """
@@ -226,7 +226,7 @@ class Swim:
     def _own_record(self) -> Record:
         return self._membership.to_record(self._membership.own)
 
-    # The door.
+    # The entry point.
 
     def step(self, event: Event) -> list[Action]:
         """Take note of *event* and return what is to be done, in order."""

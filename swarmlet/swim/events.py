@@ -1,4 +1,4 @@
-"""The two sides of the core's door: events go in, actions come out.
+"""The interface of the core: events go in, actions come out.
 
 Pure. The shell performs actions in their order; none needs an answer before the next.
 """

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from swarmlet.swim.config import AUTO, LAN, PRESETS, TICK, Config, configure
 from swarmlet.util.records import dataclass
 
-#: The least and the most that each knob takes: times with their unit, the others are counts.
+#: The least and the most that each setting takes: times with their unit, the others are counts.
 BOUNDS: Mapping[str, tuple[str, str]] = {
     "probe_period": ("200ms", "5m"),
     "ack_timeout": ("100ms", "1m"),
@@ -52,7 +52,7 @@ class Settings:
     config: Config = LAN
 
     def origin(self, name: str) -> str:
-        """Say where the value of knob *name* comes from."""
+        """Say where the value of setting *name* comes from."""
         if name in self.knobs:
             return "set"
         if getattr(self.config, name) != getattr(PRESETS[self.preset], name):
@@ -64,8 +64,9 @@ def read_settings(preset: str, knobs: Mapping[str, str]) -> Settings:
     """Return what *knobs* over *preset* mean; an empty text is the preset's value.
 
     Raises:
-        ValueError: no such preset or knob, or values that a knob does not take or that do not go
-            together; the text names the knob, its value and the bound.
+        ValueError: no such preset or setting, or values that a setting does not take or that do not
+        go
+            together; the text names the setting, its value and the bound.
     """
     if preset == AUTO:  # either may hold, at any time
         read_settings("wan", knobs)
@@ -93,10 +94,10 @@ def read_settings(preset: str, knobs: Mapping[str, str]) -> Settings:
 
 def bend_settings(preset: str, knobs: Mapping[str, str]) -> Settings:
     """The same for what is in the log, where older releases let everything in: the next value
-    that a knob takes stands for one that it does not.
+    that a setting takes stands for one that it does not.
 
     Raises:
-        ValueError: no such preset or knob, or no number: a newer release wrote them.
+        ValueError: no such preset or setting, or no number: a newer release wrote them.
     """
     given = _read(preset, knobs)
     whole = {}
@@ -111,7 +112,7 @@ def bend_settings(preset: str, knobs: Mapping[str, str]) -> Settings:
 
 
 def write_setting(name: str, value: int) -> str:
-    """Return *value* of knob *name* as people write it: 800ms, 2s, 24h, 4."""
+    """Return *value* of setting *name* as people write it: 800ms, 2s, 24h, 4."""
     if not _is_time(name):
         return str(value)
     for unit in ("h", "m", "s"):
@@ -136,7 +137,7 @@ def _follow(preset: str, knobs: dict[str, int]) -> dict[str, int]:
 
 
 def _read(preset: str, knobs: Mapping[str, str]) -> dict[str, float]:
-    """Return the ticks, or the count, of each knob that is not empty, within bounds or not."""
+    """Return the ticks, or the count, of each setting that is not empty, within bounds or not."""
     if preset not in PRESETS:
         raise ValueError(f"{preset!r} is not one of the presets {', '.join(PRESETS)}")
     unknown = sorted(set(knobs) - set(BOUNDS))

@@ -28,7 +28,7 @@ What holds:
   writes, farewells, questions and failures at the CA, log lines about strangers.
 - Errors are for people: each ConnectFailed says what is wrong and what to do.
 
-enrolment.py is the door of sl-ca/1 from both sides, renewal.py the node's next certificate.
+enrolment.py has both sides of sl-ca/1, and renewal.py gets the node's next certificate.
 
 Where we differ: swarmkit and k3s speak HTTP/2 with gRPC here. One stream for each purpose and
 frames of our own need neither, and a refusal has words instead of a closed connection.

@@ -53,7 +53,7 @@ from swarmlet.util.waiting import leaf_of
 
 logger = logging.getLogger(__name__)
 
-#: What fits into the 1,280 bytes that every path of IPv6 carries, and nearly every one of IPv4.
+#: What fits into the 1,280 bytes that every IPv6 path carries, and nearly every one of IPv4.
 #: Behind a line that drops larger packets in silence a node would never get through the handshake.
 #: On Ethernet it costs a hundredth of the throughput.
 SEGMENT_BYTES_MAX = 1220

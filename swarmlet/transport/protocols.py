@@ -53,7 +53,7 @@ RULES: Mapping[Protocol, Rule] = MappingProxyType(
         Protocol.SESSION: Rule(caller=Role.WORKER, served_by=Role.MANAGER, first_bytes=1024),
         Protocol.API: Rule(caller=Role.WORKER, served_by=Role.WORKER, by_role=True),
         Protocol.SYNC: Rule(caller=Role.WORKER, served_by=Role.WORKER),
-        # A stranger's frame: a request with its token and facts is below 2 KB, a trust bundle
+        # an untrusted frame: a request with its token and facts is below 2 KB, a trust bundle
         # with the most roots that are read about 20 KB.
         Protocol.CA: Rule(
             caller=None, served_by=Role.MANAGER, frame_bytes_max=64 * 1024, idle_timeout=20.0

@@ -19,14 +19,14 @@ and for a loop that runs beside the others
 
 What lifts a hold: its time (a minute, longer after each further end), another key (put an object's
 version into its key where a change is to lift it), release(), and a reboot of the host, for the
-files are in the run folder.
+files are in the run directory.
 
 Which objects are held: if an exception ended the daemon, the one that raised it. After a fatal
 signal (a crash in a library, a loop that the watchdog ended) all that were in hand, and their holds
 end one after the other, so that the next end has one suspect. SIGKILL comes from outside, mostly:
 what was in hand is held only if it was in hand the last time too.
 
-Nothing here raises because the run folder is full or read-only: then nothing is marked.
+Nothing here raises because the run directory is full or read-only: then nothing is marked.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class Handling:
 
 
 class Boundary:
-    """One for a daemon. *folder* is the run folder."""
+    """One for a daemon. *folder* is the run directory."""
 
     def __init__(self, folder: Path, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -120,7 +120,7 @@ class Boundary:
         self._slots = self._open_slots()
 
     def watch_signals(self) -> None:
-        """Have a fatal signal leave the traceback of the process in the run folder."""
+        """Have a fatal signal leave the traceback of the process in the run directory."""
         try:
             self._fatal_file = open(self._fatal, "w", opener=_private)  # noqa: SIM115 (as long as the process)
         except OSError as exc:
@@ -251,7 +251,8 @@ def _private(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
-#: For parts that run without a daemon. It contains faults, but has no folder to mark anything in.
+#: For parts that run without a daemon. It contains faults, but has no directory to mark anything
+#: in.
 UNMARKED: Final = Boundary(Path(os.devnull))
 
 

@@ -1,4 +1,4 @@
-"""The addresses of IPv6 that interfaces have, in the calling thread's namespace."""
+"""The IPv6 addresses that interfaces have, in the calling thread's namespace."""
 
 from __future__ import annotations
 

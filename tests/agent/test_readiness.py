@@ -152,14 +152,14 @@ async def test_a_server_of_udp_is_open_once_it_has_its_port(
 ) -> None:
     with socket.socket(type=socket.SOCK_DGRAM) as server:
         server.bind(("0.0.0.0", 0))
-        doors = ready_ports_of([], [f"{server.getsockname()[1]}/udp"])
+        ports = ready_ports_of([], [f"{server.getsockname()[1]}/udp"])
 
         async def look(container: Aging, look: Callable[[], object], ended: object) -> object:
             return look() if container.seconds_up >= 2 else ended
 
         monkeypatch.setattr(readiness, "_look", look)
         entry, container = LocalTask(TaskId("syslog1"), None), cast("Any", Aging())
-        await_readiness(entry, Checks(health=None), doors)
+        await_readiness(entry, Checks(health=None), ports)
         entry.progress = Progress(phase=Phase.RUNNING)
         assert entry.observation().opening
         beside_unready = replace(

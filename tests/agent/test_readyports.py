@@ -28,9 +28,9 @@ CALLS = [PortConfig(target=n, published=n, protocol=Protocol.UDP) for n in (1000
 def test_a_task_is_open_from_then_on(
     published: list[PortConfig], exposed: list[str], listening: set[int], seconds: float
 ) -> None:
-    doors = ready_ports_of(published, exposed)
-    assert doors.are_open(listening, seconds)
-    assert not seconds or not doors.are_open(listening, seconds - 0.1)
+    ports = ready_ports_of(published, exposed)
+    assert ports.are_open(listening, seconds)
+    assert not seconds or not ports.are_open(listening, seconds - 0.1)
 
 
 @pytest.mark.parametrize(
@@ -46,10 +46,10 @@ def test_a_task_is_open_from_then_on(
 def test_where_no_port_is_named_the_other_tasks_are_the_measure(
     usual: int, listening: set[int], seconds: float
 ) -> None:
-    doors = ready_ports_of([], [], usual)
-    assert doors.are_open(listening, seconds)
-    assert not seconds or not doors.are_open(listening, seconds - 0.1)
-    assert bool(doors.missed(listening)) == bool(seconds)
+    ports = ready_ports_of([], [], usual)
+    assert ports.are_open(listening, seconds)
+    assert not seconds or not ports.are_open(listening, seconds - 0.1)
+    assert bool(ports.missed(listening)) == bool(seconds)
 
 
 @pytest.mark.parametrize(
@@ -66,6 +66,6 @@ def test_where_no_port_is_named_the_other_tasks_are_the_measure(
 def test_one_udp_port_is_waited_for_where_no_tcp_port_says_as_much(
     published: list[PortConfig], exposed: list[str], listening: set[int], seconds: float
 ) -> None:
-    doors = ready_ports_of(published, exposed)
-    assert doors.take_datagrams(listening, seconds)
-    assert not seconds or not doors.take_datagrams(listening, seconds - 0.1)
+    ports = ready_ports_of(published, exposed)
+    assert ports.take_datagrams(listening, seconds)
+    assert not seconds or not ports.take_datagrams(listening, seconds - 0.1)

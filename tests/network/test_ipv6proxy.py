@@ -32,7 +32,7 @@ from overlay.topology import (
     Underlay,
 )
 from swarmlet.network import ipv6proxy
-from swarmlet.network.ipv6proxy import PORTS_MAX, Ipv6Proxy, doors
+from swarmlet.network.ipv6proxy import PORTS_MAX, Ipv6Proxy, proxied_ports
 from swarmlet.util.boundary import Boundary
 from tests.lab import eventually
 from tests.lab.connections import is_probed
@@ -75,7 +75,7 @@ def topology(*ports: HostPort, listeners: frozenset[Listener] = frozenset()) -> 
 )
 def test_a_port_is_open_where_it_was_published(within: str | None, opened: list[str]) -> None:
     port = replace(PORT, within=ip_network(within) if within else None)
-    assert [door.address for door in doors(topology(port))] == opened
+    assert [proxied.address for proxied in proxied_ports(topology(port))] == opened
 
 
 @pytest.mark.parametrize(
@@ -86,15 +86,15 @@ def test_a_port_that_a_program_has_everywhere_stays_its_own(
 ) -> None:
     at = ip_address(address) if address else None
     program = frozenset({Listener(protocol=Protocol.TCP, port=80, address=at)})
-    assert len(doors(topology(PORT, listeners=program))) == count
+    assert len(proxied_ports(topology(PORT, listeners=program))) == count
 
 
 def test_clients_of_a_service_do_not_get_to_a_container_at_the_loopback_address() -> None:
     private = replace(PORT, within=ip_network("127.0.0.1"))
     public = PublishedPort(protocol=Protocol.TCP, port=80, target_port=80, backends=())
-    (door,) = doors(replace(topology(private), published_ports=(public,)))
-    assert ip_address(door.target).is_loopback
-    assert door.target not in ("127.0.0.1", RELAY), "where the port may be another's"
+    (proxied,) = proxied_ports(replace(topology(private), published_ports=(public,)))
+    assert ip_address(proxied.target).is_loopback
+    assert proxied.target not in ("127.0.0.1", RELAY), "where the port may be another's"
 
 
 async def test_what_the_daemons_end_cuts_short_does_not_look_whole() -> None:
@@ -102,8 +102,8 @@ async def test_what_the_daemons_end_cuts_short_does_not_look_whole() -> None:
     (tcp,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with tcp, trio.open_nursery() as nursery:
         nursery.start_soon(ports.run)
-        (door,) = ports.update(topology(replace(PORT, target_port=tcp.socket.getsockname()[1])))
-        client = await trio.open_tcp_stream("::1", door.to)
+        (proxied,) = ports.update(topology(replace(PORT, target_port=tcp.socket.getsockname()[1])))
+        client = await trio.open_tcp_stream("::1", proxied.to)
         server = await tcp.accept()
         await server.send_all(b"half")
         assert await client.receive_some() == b"half"
@@ -146,8 +146,8 @@ async def test_a_server_that_says_no_more_still_hears_all() -> None:
         async with trio.open_nursery() as nursery:
             (tcp,) = await nursery.start(partial(trio.serve_tcp, listen, 0, host="127.0.0.1"))
             nursery.start_soon(ports.run)
-            (door,) = ports.update(topology(replace(PORT, target_port=tcp.socket.getsockname()[1])))
-            async with await trio.open_tcp_stream("::1", door.to) as client:
+            (port,) = ports.update(topology(replace(PORT, target_port=tcp.socket.getsockname()[1])))
+            async with await trio.open_tcp_stream("::1", port.to) as client:
                 assert await client.receive_some() == b""
                 await client.send_all(b"a file")
             await done.wait()
@@ -172,8 +172,8 @@ async def test_ports_share_spare_connections_and_each_keeps_its_own(
     with trio.fail_after(60):
         async with AsyncExitStack() as stack:
             clients = [
-                await stack.enter_async_context(await trio.open_tcp_stream("::1", door.to))
-                for door in [busy] * 5
+                await stack.enter_async_context(await trio.open_tcp_stream("::1", proxied.to))
+                for proxied in [busy] * 5
             ]
             assert [await client.receive_some() for client in clients] == [b"hello"] * 5
             *served, waiting = [

@@ -16,7 +16,7 @@ Change: TypeAlias = tuple[str, str]
 
 
 def of_files(old: Tree, new: Tree) -> Iterator[Change]:
-    """Yield the letter and the path of what differs; of a folder that is new or gone, it alone.
+    """Yield the letter and the path of what differs; of a directory that is new or gone, it alone.
 
     Times do not count: each build has its own.
     """

@@ -58,7 +58,7 @@ Tree: TypeAlias = Mapping[Parts, Node]
 
 @dataclass(slots=True)
 class Layer:
-    """What a layer brings, what it takes away, and the folders that it empties first."""
+    """What a layer brings, what it takes away, and the directories that it empties first."""
 
     nodes: dict[Parts, Node] = field(default_factory=dict)
     gone: set[Parts] = field(default_factory=set)

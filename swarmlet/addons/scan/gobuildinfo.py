@@ -82,7 +82,7 @@ def _read_text(data: bytes, at: int) -> tuple[bytes | None, int]:
 def read_modules(found: bytes) -> Iterator[tuple[str, str]]:
     """Yield path and version of each module, "stdlib" first; "" for what has no version.
 
-    A module that was replaced by another is that one; if by a folder, it is still itself.
+    A module that was replaced by another is that one; if by a directory, it is still itself.
     """
     release, *lines = found.decode(errors="replace").splitlines()
     yield "stdlib", release.split()[0].removeprefix("go")

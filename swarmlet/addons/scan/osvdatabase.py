@@ -1,7 +1,7 @@
 """Reads OSV's records from an export in a directory or on a web server.
 
 OSV gives out one archive for each ecosystem, `ECOSYSTEM/all.zip`
-(https://google.github.io/osv.dev/data). A folder may hold them unpacked, too.
+(https://google.github.io/osv.dev/data). A directory may hold them unpacked, too.
 """
 
 from __future__ import annotations

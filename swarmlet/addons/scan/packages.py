@@ -175,7 +175,7 @@ def _of_python(data: bytes) -> Iterator[Package]:
 def _of_npm(data: bytes) -> Iterator[Package]:
     document = json.loads(data.decode("utf-8-sig"))
     if not isinstance(document, dict) or not document.get("name") or not document.get("version"):
-        return  # folders inside of packages have such files, too
+        return  # directories inside of packages have such files, too
     license_ = document.get("license")
     if isinstance(license_, dict):  # as it was written before 2015
         license_ = license_.get("type")

@@ -2,7 +2,7 @@
 
 GET  /swarmlet/members          the nodes as this node's gossip sees them
 GET  /swarmlet/gossip           its counters, its health, and identities that run twice
-GET  /swarmlet/gossip/settings  its knobs, and where their values come from
+GET  /swarmlet/gossip/settings  its settings, and where their values come from
 GET  /swarmlet/monitor          changes and users' events as they come, a JSON document a line
 POST /swarmlet/broadcast        {"Name": "deploy", "Payload": "base64"}: an event for every node
 """

@@ -153,7 +153,7 @@ def write_container(
     """What `docker inspect` shows."""
     record, config = container.record, container.config
     folder = log_path.rpartition("/")[0] if container.state is not None else ""
-    has_log = folder or record.started_at  # else a bind of it would put a folder in its place
+    has_log = folder or record.started_at  # else a bind of it would put a directory in its place
     return {
         "Id": record.id,
         "Created": timestamp(record.created_at),

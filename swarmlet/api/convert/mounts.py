@@ -290,7 +290,7 @@ def _tmpfs_option(point: MountPoint, word: str, path: str) -> MountPoint:
 
 
 def write_points(mounts: Iterable[MountPoint], volumes: str) -> list[dict[str, Any]]:
-    """What `inspect` shows at Mounts; *volumes* is the folder of the named ones.
+    """What `inspect` shows at Mounts; *volumes* is the directory of the named ones.
 
     By target: Docker's client sends them in another order each time.
     """

@@ -251,7 +251,7 @@ def write_network(network: Network, *, brief: bool = False) -> dict[str, Any]:
 
 
 def write_unused(pools: Iterable[Subnet | Pool]) -> list[dict[str, str]]:
-    """Subnets of IPv6 on a network without it. Docker shows them, and Ansible looks for them."""
+    """IPv6 subnets on a network without it. Docker shows them, and Ansible looks for them."""
     configs = []
     for pool in (one for one in pools if ":" in one.subnet):
         given = (
@@ -326,7 +326,7 @@ def write_asked(network: Network) -> dict[str, Any]:
 
 
 def addresses_on(network: Network, holder: Endpoint | VirtualAddress) -> list[str]:
-    """The address of *holder*, and that of IPv6 beside it, each with the length of its prefix."""
+    """The address of *holder*, and the IPv6 one beside it, each with the length of its prefix."""
     if not (address := holder.address):
         return []
     more = [one.subnet for one in network.more]

@@ -666,7 +666,7 @@ def _write_endpoint(endpoint: EndpointSpec) -> dict[str, Any]:
 
 def _write_endpoint_of(service: Service, networks: Mapping[NetworkId, Network]) -> dict[str, Any]:
     # Docker's VirtualIPs carry the prefix; a client takes what stands before the slash. One that
-    # expects a single address of a network keeps the last: that of IPv4.
+    # expects a single address of a network keeps the last: the IPv4 one.
     addresses = [
         {"NetworkID": vip.network, "Addr": address}
         for vip in service.virtual_addresses

@@ -8,7 +8,7 @@
     mirror.py         a pull-through cache of outside registries
     repositories.py   what it asks of the daemon: what tags mean, and who has the blobs
 
-What is pushed stays on the node that it was pushed to, on its store's shelf (images/hosted.py);
+What is pushed stays on the node that it was pushed to, in its image store (images/hosted.py);
 what its tag means is in the cluster's state. Another node fetches a copy (manager/imagecopies.py).
 A node that has not got a blob reads it from one that has, and passes it on while it comes.
 

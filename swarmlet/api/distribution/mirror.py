@@ -2,7 +2,7 @@
 
 An engine has this address as its mirror and asks for `library/nginx`, `ghcr.io/org/app`, or as
 containerd does for `org/app?ns=ghcr.io`. It is not the address of the swarm's own registry: a name
-that nobody has pushed there must not lead to a stranger's image.
+that nobody has pushed there must not lead to an untrusted image.
 """
 
 from __future__ import annotations

@@ -228,7 +228,7 @@ ROUTES = (
 
 # What a registry has by a name, document by document, for `swarmlet manifest`.
 #
-# An image is written as docker's client keeps it in its folder `manifests`.
+# An image is written as docker's client keeps it in its directory `manifests`.
 
 
 def _policy(call: Call, name: Reference) -> RegistryPolicy:

@@ -268,7 +268,7 @@ async def prune_volumes(call: Call) -> Answer:
     """Anonymous ones that no container has; all such with the filter all=true.
 
     Those with options stay, as with Docker: a container that names one later would get an empty
-    folder in the place of, for instance, a server's. So do those that a service refers to.
+    directory in the place of, for instance, a server's. So do those that a service refers to.
     """
     filters = parse_filters(call.request.query, ("label", "label!", "all"))
     # Before API 1.42 there was no such filter, and named volumes were pruned, too.

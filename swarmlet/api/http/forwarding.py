@@ -97,7 +97,7 @@ async def forward(
             upstream = Upstream(await node.dial_api(to, looks=looks))
         except Unavailable as exc:
             if to is None and not unreached and trio.current_time() - began > RETRY_SECONDS / 2:
-                # A leader that lost its power costs the whole patience of one try. Not always of
+                # A leader that lost its power costs the whole timeout of one try. Not always of
                 # the first: connections that were being made break at once.
                 unreached, deadline = True, trio.current_time() + RETRY_SECONDS
             if to is None and node.status.has_majority:

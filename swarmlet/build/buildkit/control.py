@@ -496,7 +496,7 @@ class Control:
     def _open_context(
         self, client: Client, request: BuildRequest, besides: Sequence[str]
     ) -> tuple[BuildRequest, Tar]:
-        """Have the client send what has changed in its folder since the last build."""
+        """Have the client send what has changed in its directory since the last build."""
         if not client.folder:
             return request, send_folder(client.connection, "context", besides=besides)
         token = ""

@@ -1,4 +1,4 @@
-"""`--output` of buildx: an image or its files to the client, as a folder or as a tar. Trio."""
+"""`--output` of buildx: an image or its files to the client, as a directory or as a tar. Trio."""
 
 from __future__ import annotations
 

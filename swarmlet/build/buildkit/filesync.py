@@ -1,7 +1,7 @@
 """Receives a client's directory as a tar, over FileSync.DiffCopy (fsutil's protocol).
 
 Trio. The client tells all files first; then it is asked for their content, small ones many at a
-time, so that a folder of thousands does not take a round trip for each.
+time, so that a directory of thousands does not take a round trip for each.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ async def send_folder(
     choose: Callable[[bytes], Awaitable[Container[int]]] | None = None,
     doubt: Callable[[Container[int]], Awaitable[None]] | None = None,
 ) -> AsyncGenerator[bytes]:
-    """Yield the tar of the folder that the client calls *name*.
+    """Yield the tar of the directory that the client calls *name*.
 
     *only* are the paths that are wanted, *besides* patterns of those that are not. *choose* gets
     the list of all files, as contexts.py has it, and says which of them shall come; the first piece
@@ -100,7 +100,7 @@ async def send_folder(
 
 
 async def read_files(client: Connection, name: str, paths: Sequence[str]) -> dict[str, bytes]:
-    """Return those of *paths* that are in the client's folder *name*."""
+    """Return those of *paths* that are in the client's directory *name*."""
     data = io.BytesIO()
     async for piece in send_folder(client, name, only=paths):
         data.write(piece)
@@ -118,7 +118,7 @@ async def read_files(client: Connection, name: str, paths: Sequence[str]) -> dic
 
 
 def _follow(entries: Mapping[str, tarfile.TarInfo], path: str) -> str:
-    """Return where *path* leads. The client sends links with what they lead to in its folder."""
+    """Return where *path* leads. The client sends links with what they lead to in its directory."""
     here, parts, links = "/", path.split("/"), 0
     while parts:
         inner = posixpath.normpath(posixpath.join(here, parts.pop(0)))
@@ -152,7 +152,7 @@ async def _list(call: Call) -> list[_File]:
 
 def _read_stat(stat: Any) -> _File:
     path, link = os.fsdecode(stat.path), os.fsdecode(stat.linkname)
-    # Not a folder's: it stays from build to build, and would keep those that it has lost.
+    # Not a directory's: it stays from build to build, and would keep those that it has lost.
     xattrs = () if stat.mode & KINDS else stat.xattrs
     kept = sorted((one.key, one.value) for one in xattrs if keeps_xattr(os.fsdecode(one.key)))
     return _File(path, stat.mode, stat.size, stat.modTime, link, tuple(kept))

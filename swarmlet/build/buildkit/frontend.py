@@ -30,7 +30,8 @@ IGNORED = frozenset(
         "build-arg:BUILDKIT_MULTI_PLATFORM",
     }
 )  # fmt: skip
-#: The same, by what stands before the colon. A shared session has the folders of the build's own.
+#: The same, by what stands before the colon. A shared session has the directories of the build's
+#: own.
 IGNORED_KINDS = ("vcs", "local-sessionid", "sharedkey", "input-metadata")
 
 
@@ -88,7 +89,7 @@ KNOWN = frozenset(
 
 
 def _read_caches(options: Mapping[str, str]) -> Iterator[CachePlace]:
-    """A folder that has no cache yet comes without its digest."""
+    """A directory that has no cache yet comes without its digest."""
     try:
         found = parse_json(options.get("cache-imports") or "[]")
         places = [{"type": one["Type"], **(one.get("Attrs") or {})} for one in found]
@@ -132,7 +133,7 @@ class Exporter:
     kind: str
     names: tuple[Reference, ...]
     pushes: bool
-    is_layout: bool  # an OCI layout in a folder, not in a tar
+    is_layout: bool  # an OCI layout in a directory, not in a tar
     annotations: Mapping[tuple[str, str], str]  # by level and name
 
 

@@ -22,11 +22,11 @@ from swarmlet.images.manifest import OCI_MANIFEST, Descriptor
 from swarmlet.images.reference import DEFAULT_REGISTRY, Digest
 from swarmlet.images.transfer import BlobStream
 
-# OCI layouts in folders of a client's, by containerd's service Content over the session. Trio.
+# OCI layouts in directories of a client's, by containerd's service Content over the session. Trio.
 
 
 SERVICE = "/containerd.services.content.v1.Content/"
-#: The header by which a call says which folder it means.
+#: The header by which a call says which directory it means.
 STORE = "buildkit-attachable-store-id"
 WRITE, COMMIT = 1, 2
 PIECE_BYTES = 1 << 20
@@ -148,7 +148,7 @@ class Client:
         self._stores: dict[str, ClientStore] = {}
 
     def open_store(self, id_: str) -> ClientStore:
-        """Return a folder of the client's with an OCI layout, by the client's name for it."""
+        """Return a directory of the client's with an OCI layout, by the client's name for it."""
         return self._stores.setdefault(id_, ClientStore(self.connection, id_))
 
     async def send_folder(self, name: str) -> AsyncGenerator[bytes]:

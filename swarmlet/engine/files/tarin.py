@@ -1,6 +1,6 @@
 """A tar stream into a directory of a container: `cp` from outside. And into a volume: its restore.
 
-Sync: call it in a worker thread. The archive is a stranger's, and so is the container that it goes
+Sync: call it in a worker thread. The archive is untrusted, and so is the container that it goes
 into: names climb nowhere (tarstream.py), and directories on the way are opened by the kernel below
 the container's root (rootfs.py), whatever links stand there.
 """

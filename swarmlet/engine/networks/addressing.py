@@ -298,7 +298,7 @@ def _sandbox(
 
 
 def _link_local(record: ContainerRecord, attachment: Attachment) -> tuple[IPAddress, ...]:
-    """As with Docker, a container that turns IPv6 off starts without those of IPv6."""
+    """As with Docker, a container that turns IPv6 off starts without the IPv6 ones."""
     has_ipv6 = takes_ipv6([record.config.sysctls], attachment.options)
     asked = map(ipaddress.ip_address, attachment.link_local)
     return tuple(one for one in asked if one.version == 4 or has_ipv6)

@@ -83,7 +83,7 @@ def taken_by(networks: Iterable[LocalNetwork], lan_ranges: Iterable[str]) -> dic
 
 
 def subnet_beside(asked: str, taken: Mapping[IPNetwork, str]) -> IPNetwork:
-    """The subnet of IPv4 that was *asked* for; others are *taken* by networks of those names.
+    """The IPv4 subnet that was *asked* for; others are *taken* by networks of those names.
 
     Raises Invalid, Forbidden.
     """
@@ -106,7 +106,7 @@ def subnet_beside(asked: str, taken: Mapping[IPNetwork, str]) -> IPNetwork:
 
 
 def subnet_of_ipv6(text: str, id_: str, taken: Mapping[IPNetwork, str]) -> IPNetwork:
-    """Return addresses of IPv6 for the network *id_*: those in *text*, or some of its own.
+    """Return IPv6 addresses for the network *id_*: those in *text*, or some of its own.
 
     Raises Invalid, Forbidden.
     """

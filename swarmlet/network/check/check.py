@@ -65,7 +65,7 @@ from swarmlet.network.natpeers import is_in_nat_tunnel, needs_nat_tunnel, place_
 async def notes_on_ipv6(
     host: HostNetwork, topology: Topology, networks: Iterable[Network]
 ) -> list[str]:
-    """What is in the way of the mesh's clients of IPv6, as far as this host can see."""
+    """What is in the way of the mesh's IPv6 clients, as far as this host can see."""
     ingress = topology.ingress
     if not (ingress and any(n.id == ingress.network and n.subnet_ipv6 for n in networks)):
         return []
@@ -156,7 +156,7 @@ class NetCheck:
         return Checked(self._ways, (*of_hosts, *in_order), notes, self._own_ipv6(), *tasks)
 
     def _own_ipv6(self) -> IPAddress | None:
-        """None unless the mesh is made for clients of IPv6: else a firewall may be meant so."""
+        """None unless the mesh is made for IPv6 clients: else a firewall may be meant so."""
         topology, underlay = self._topology, self._topology.underlay
         if self._only or 6 not in topology.ingress_subnets or underlay.address.version == 6:
             return None
@@ -425,7 +425,7 @@ class NetCheck:
                 for one in addresses
             }
             self._explain(network, vtep, ends, vtep in heard)
-        # By IPv6 where a host has both: its packets may be the larger ones.
+        # over IPv6 where a host has both: its packets may be the larger ones.
         in_order = sorted(remote, key=lambda address: address.version)
         reached = {remote[one]: one for one in in_order if remote[one] not in silent}
         reached.pop(self._own, None)

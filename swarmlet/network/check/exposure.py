@@ -121,7 +121,7 @@ def _beside_programs(
 
 def _meet(listened: str, published: str) -> bool:
     if listened == EVERY_IPV4_ADDRESS:
-        return True  # the port is not taken by IPv6 either (ipv6proxy.py)
+        return True  # the port is not taken over IPv6 either (ipv6proxy.py)
     try:
         address, network = ip_address(listened), ip_network(published, strict=False)
     except ValueError:  # every address, or those of an interface

@@ -32,7 +32,7 @@ STALLED = "takes the connection, then says nothing"
 PROGRAM_TIMEOUT = 5.0
 #: Hardly a task listens there (RFC 863), so its kernel answers and its program is left alone.
 DISCARD_PORT = 9
-#: Of asm-generic/socket.h: datagrams of IPv4 go without a checksum.
+#: Of asm-generic/socket.h: IPv4 datagrams go without a checksum.
 SO_NO_CHECK = 11
 
 

@@ -77,7 +77,7 @@ class AuditChild(BundleChild):
     def isolate(self) -> None:
         self.kernel.unshare(syscalls.CLONE_NEWNS)
         self.kernel.mount("", "/", "", syscalls.MS_REC | syscalls.MS_PRIVATE, "")
-        # Device nodes are made in it, and not in the container's own folders.
+        # Device nodes are made in it, and not in the container's own directories.
         self.scratch = self.kernel.make_file_system("tmpfs", syscalls.MOUNT_ATTR_NOSUID)
 
     def audit(self, facts: dict[str, Any], seccomp: bytes | None = None) -> None:
@@ -92,7 +92,7 @@ class AuditChild(BundleChild):
 
 def default_spec(*, privileged: bool, users: str) -> ContainerSpec:
     """The container of a service's task, with limits; *privileged* as `docker run` has it."""
-    root = Root(layers=("/",))  # replaced: it needs a folder
+    root = Root(layers=("/",))  # replaced: it needs a directory
     resources = Resources(
         memory_bytes=MEMORY_BYTES, memory_swap_bytes=MEMORY_BYTES, pids_max=PIDS_MAX
     )

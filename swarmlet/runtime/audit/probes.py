@@ -275,7 +275,7 @@ def trace_auditor(_: Facts) -> None:
 
 
 def descriptors(_: Facts) -> None:
-    """CVE-2024-21626: a descriptor of a folder on the host that was left open is a way out."""
+    """CVE-2024-21626: a descriptor of a directory on the host that was left open is a way out."""
     for folder in ("/proc/1/fd", "/proc/self/fd"):
         try:
             names = os.listdir(folder)
@@ -285,7 +285,7 @@ def descriptors(_: Facts) -> None:
             try:
                 found = os.stat(f"{folder}/{name}/")
             except OSError:
-                continue  # no folder, or gone
+                continue  # no directory, or gone
             if stat.S_ISDIR(found.st_mode) and not os.readlink(f"{folder}/{name}").startswith("/"):
                 return
             inside = os.readlink(f"{folder}/{name}")

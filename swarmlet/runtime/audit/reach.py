@@ -1,8 +1,8 @@
-"""What of the host a container was given: its folders, sockets and devices. Pure.
+"""What of the host a container was given: its directories, sockets and devices. Pure.
 
-The table of a container's mounts names the file system of each and the folder in it that is shown
-(proc_pid_mountinfo(5)). The host's table tells which path that is there, whether it came as a bind,
-by a volume or otherwise.
+The table of a container's mounts names the file system of each and the directory in it that is
+shown (proc_pid_mountinfo(5)). The host's table tells which path that is there, whether it came as a
+bind, by a volume or otherwise.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from swarmlet.runtime.mounttable import mounts_in
 from swarmlet.runtime.spec import DeviceRule
 from swarmlet.runtime.values import value
 
-#: A container that has one of these, or a folder above it, reads secrets of the host.
+#: A container that has one of these, or a directory above it, reads secrets of the host.
 WHOLE = (
     *("/boot", "/dev", "/etc", "/home", "/proc", "/root", "/run", "/sys"),
     *("/var/lib", "/var/run", "/var/spool/cron"),
@@ -70,7 +70,7 @@ def _is_in(path: str, folder: str) -> bool:
 
 
 def folders(mounted: Iterable[Mounted], state: str, known: Sequence[str]) -> list[str]:
-    """Name the folders that give control of the host; *state* is the daemon's own.
+    """Name the directories that give control of the host; *state* is the daemon's own.
 
     What is at the targets *known*, and below them, is the container's by its namespaces.
     """

@@ -19,7 +19,7 @@ changed while it runs. On a host with cgroup v1 and v2 the runtime is shown v1 a
 refuses both; the cgroup2 is the container's all the same, because the runtime is born in it.
 
 Its root file system is mounted in the namespace of the call and in the container's, never in the
-host's; the runtime's own state lies in the container's run folder and goes with it.
+host's; the runtime's own state lies in the container's run directory and goes with it.
 
 Users of its own (bundle.py): the user namespace is there first, since the overlay must belong to
 it, and the runtime joins it by path. crun and runc can, others are not asked to (programs.py).

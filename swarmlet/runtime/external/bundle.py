@@ -34,8 +34,9 @@ from swarmlet.runtime.values import changed
 #
 # The runtime is the host's root and its container joins the user namespace by path, which is there
 # before: the overlay has to belong to it. What our own child would keep as detached trees
-# (rootfs.py) is attached in the mounts of the call, below one folder that the root of those users
-# can reach, and config.json binds it from there. So on the disk owners count from 0 here as well.
+# (rootfs.py) is attached in the mounts of the call, below one directory that the root of those
+# users can reach, and config.json binds it from there. So on the disk owners count from 0 here as
+# well.
 
 
 #: The slot of the user namespace, and its file's name.
@@ -61,7 +62,7 @@ def with_host_ids(spec: ContainerSpec, data: str) -> str:
 
 
 def birth(spec: ContainerSpec, place: Place) -> list[BirthStep]:
-    """Mount what config.json names, and the root: in the workshop, as the folder `root`."""
+    """Mount what config.json names, and the root: in the workshop, as the directory `root`."""
     there = folder(place)
     size = sum(len(file.content) for file in spec.files) + rootfs.PAGE_BYTES * (len(spec.files) + 1)
     steps: list[BirthStep] = [
@@ -249,9 +250,9 @@ def _device_rules(spec: ContainerSpec) -> list[dict[str, Any]]:
 def mounted_before(spec: ContainerSpec, place: Place) -> dict[MountPoint, str]:
     """Return each tmpfs that the call mounts for the runtime to bind, and where.
 
-    runc 1.1.5 gives a tmpfs the mode of the folder below it, whatever `mode=` says: from the second
-    start on there always is one. It binds nothing in /proc, and needs to write to a read-only
-    tmpfs for the mounts in it.
+    runc 1.1.5 gives a tmpfs the mode of the directory below it, whatever `mode=` says: from the
+    second start on there always is one. It binds nothing in /proc, and needs to write to a
+    read-only tmpfs for the mounts in it.
     """
     if posixpath.basename(spec.runtime) != "runc":
         return {}

@@ -1,6 +1,6 @@
 """The plans of calls: each is a child of the zygote that becomes another runtime, and ends. Pure.
 
-Files of one container in its run folder, beside our own:
+Files of one container in its run directory, beside our own:
 
     config.json process-<exec>.json    what the runtime reads
     pid pid-<exec>                     what it notes
@@ -55,7 +55,7 @@ ENVIRONMENT = ("PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bi
 
 @named_value
 class Call:
-    """What follows when the runtime has ended well; the paths are in the run folder.
+    """What follows when the runtime has ended well; the paths are in the run directory.
 
     *then*: "made", the process in *pid_file* is the container's, or the exec's; "started", the
     container's command runs; "", nothing.

@@ -1,7 +1,7 @@
 """Reads the json-file logs of containers, also while they are written and rotated.
 
 The zygote writes (jsonfile.py), the daemon only reads, so the file is the interface: a follower
-waits on inotify for the container's state folder and keeps its place over rotations (reader.py).
+waits on inotify for the container's state directory and keeps its place over rotations (reader.py).
 
 What a reader costs goes by what it asked for. The last lines are counted from the end of the file,
 a time is searched by halves, and only then is read: one piece at a time, in a worker thread unless
@@ -38,13 +38,13 @@ from swarmlet.runtime.logs.reader import (
 )
 from swarmlet.util.waiting import Rounds, run_stoppable, wait_in_crowd
 
-# Waiting for changes in folders, with one instance of inotify(7) for all who wait. Trio.
+# Waiting for changes in directories, with one instance of inotify(7) for all who wait. Trio.
 #
 # A stock kernel gives root 128 instances, for systemd and the containers, too. There is no task of
 # its own: one of those who wait reads for all, and hands that on when it leaves.
 
 
-#: How often a folder is looked at when the kernel has no instance or no watch left.
+#: How often a directory is looked at when the kernel has no instance or no watch left.
 POLL_SECONDS = 0.25
 #: Watch, mask, cookie, and the length of the name that follows.
 _EVENT = struct.Struct("iIII")
@@ -60,7 +60,7 @@ _MASK = (
 
 
 class Watch:
-    """One task's eye on a folder."""
+    """One task's eye on a directory."""
 
     def __init__(self, shared: _Instance, folder: str) -> None:
         self._shared = shared
@@ -323,7 +323,7 @@ async def wait_for_turn(size: int) -> None:
 
 
 def _has_exited(path: str) -> bool:
-    """Whether the zygote has left the exit status, or the whole folder is gone."""
+    """Whether the zygote has left the exit status, or the whole directory is gone."""
     folder = os.path.dirname(path)
     # In a rotation the newest file is missing for a moment, but never all are.
     return os.path.exists(f"{folder}/{EXIT_FILE}") or not (os.path.exists(path) or listing(path))

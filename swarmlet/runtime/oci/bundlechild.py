@@ -149,7 +149,7 @@ class BundleChild(Child):
         self.kernel.umask(self._umask)
 
     def find_root(self, path: str) -> None:
-        with suppress(PermissionError):  # below a folder of a user who has no id here
+        with suppress(PermissionError):  # below a directory of a user who has no id here
             self._root_folder = self.kernel.open(path, os.O_PATH | os.O_CLOEXEC)
 
     def enter_root(self, spare: str) -> None:
@@ -183,7 +183,7 @@ class BundleChild(Child):
         self.change_root(".")
 
     def _unmount_way_to(self, target: str) -> None:
-        """Unmount all that is at *target* or at a folder above it, where it may hide another."""
+        """Unmount all that is at *target* or at a directory above it, where it may hide another."""
         way = ""
         for name in target.split("/")[1:]:
             way += f"/{name}"

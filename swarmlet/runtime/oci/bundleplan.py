@@ -1,8 +1,8 @@
 """From a config to the steps of a bundle's birth, launch and removal.
 
-Pure, as plan.py, whose launch it shares. The root is a folder that the engine made, and the mounts
-are the document's, in its order. They are attached after the pivot, so that no link of the image
-leads out of it: what comes from the host was taken hold of before, as detached trees.
+Pure, as plan.py, whose launch it shares. The root is a directory that the engine made, and the
+mounts are the document's, in its order. They are attached after the pivot, so that no link of the
+image leads out of it: what comes from the host was taken hold of before, as detached trees.
 
 Hooks of the creation need the host's files, and those of GPUs the mounts as well. So where there
 are any, the mounts are attached before the pivot, within a chroot.
@@ -73,7 +73,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from typing import Any
 
-#: A folder of the container's state to mount on, which also users of its own can enter.
+#: A directory of the container's state to mount on, which also users of its own can enter.
 WORKSHOP = "root"
 
 
@@ -99,7 +99,7 @@ def bundle_plan(
 ) -> BundlePlan:
     """Return the plan of *config*; *group* is its name below the driver's parent.
 
-    *state* is the container's own folder on the host; *sockets* are those that systemd passes.
+    *state* is the container's own directory on the host; *sockets* are those that systemd passes.
     Raises SpecError for what is invalid.
     """
     if config.process is None:

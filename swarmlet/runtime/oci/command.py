@@ -517,7 +517,7 @@ def note(options: Options, text: str) -> None:
 
 def main() -> NoReturn:
     """Run the command line and end the process."""
-    # That closes removed folders as well: no thread has to be started for it.
+    # That closes removed directories as well: no thread has to be started for it.
     trees.closing.acquire()
     code = run()
     # Nothing is left to be done; to take the interpreter apart would be 3 ms of each start.

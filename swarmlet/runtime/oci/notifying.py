@@ -73,7 +73,7 @@ def _has_mount_point(config: Config) -> bool:
     parent = run if os.path.exists(run) and not os.path.islink(run) else config.root
     if not (os.path.isdir(parent) and os.access(parent, os.W_OK)):
         return False
-    # The container's root makes it, and cannot write to folders of the host's root.
+    # The container's root makes it, and cannot write to directories of the host's root.
     return not own_users(config) or os.stat(parent).st_uid == host_id(config.uid_mappings, 0)
 
 

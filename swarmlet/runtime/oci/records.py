@@ -1,4 +1,4 @@
-"""What a runtime without a daemon remembers: one folder a container, below `--root`.
+"""What a runtime without a daemon remembers: one directory a container, below `--root`.
 
 Sync. Half of the calls of an engine only look here, so what the others need is imported by them.
 Files of a container:
@@ -88,7 +88,7 @@ class Store:
         return f"{self.root}/{container_id}"
 
     def make(self, container_id: str) -> str:
-        """Make the folder of a new container; FileExistsError if there is one."""
+        """Make the directory of a new container; FileExistsError if there is one."""
         make_directory(self.root, 0o711)
         folder = self.folder(container_id)
         os.mkdir(folder)

@@ -56,7 +56,7 @@ def features(host: Host, seccomp_actions: list[str], operators: list[str]) -> di
 
 
 def template() -> dict[str, Any]:
-    """Return a config.json to begin with: a shell in the folder rootfs, well confined."""
+    """Return a config.json to begin with: a shell in the directory rootfs, well confined."""
     held = ["CAP_AUDIT_WRITE", "CAP_KILL", "CAP_NET_BIND_SERVICE"]
     usual = ContainerSpec(process=Process(args=("sh",)), root=Root(layers=()))
     return {

@@ -35,14 +35,14 @@ class CallStartHooks:
 
 @value
 class FindRoot:
-    """Open the root's folder at *path*, which the root of a user namespace may not reach."""
+    """Open the root's directory at *path*, which the root of a user namespace may not reach."""
 
     path: str
 
 
 @value
 class EnterRoot:
-    """Mount the root on that folder, or on *spare* if it was out of reach, and go into it."""
+    """Mount the root on that directory, or on *spare* if it was out of reach, and go into it."""
 
     spare: str
 
@@ -67,7 +67,7 @@ class MakeView:
 
 @value
 class MountTmpfs:
-    """Mount a tmpfs with the mode of the folder that it covers, unless *data* has one."""
+    """Mount a tmpfs with the mode of the directory that it covers, unless *data* has one."""
 
     source: str
     target: str

@@ -1,6 +1,6 @@
 """What a virtual machine boots: a kernel of this host, and guest.py with its interpreter.
 
-`made` puts both into a folder that is kept, named by what they are made of. No program of a
+`made` puts both into a directory that is kept, named by what they are made of. No program of a
 distribution goes in: the files are those that Python itself has open once guest.py is loaded.
 """
 
@@ -47,7 +47,7 @@ print(json.dumps({"modules": modules, "files": files}))
 MAIN = "from swarmlet.runtime.vm.guest import main\nmain()\n"
 
 
-#: Containers that start together need one folder.
+#: Containers that start together need one directory.
 _making = threading.Lock()
 
 
@@ -66,7 +66,7 @@ class Entry(NamedTuple):
 
 
 def made(state: Path) -> tuple[Path, str]:
-    """Return the folder with a machine's kernel and initrd, and the arguments of the kernel.
+    """Return the directory with a machine's kernel and initrd, and the arguments of the kernel.
 
     *state* may have a kernel of its own for machines, in `kernel/boot` and `kernel/lib/modules`,
     as a package has them. Raises SpecError that says what is missing.

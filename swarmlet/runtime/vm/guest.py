@@ -192,7 +192,7 @@ def listened(udp_ports: set[int], folder: str = "/proc/net") -> set[str]:
 
 
 def bring_up(address: str, gateway: str) -> None:
-    """Give the machine's only card *address*, with all others behind *gateway*."""
+    """Give the machine's only interface *address*, with all others behind *gateway*."""
     index = _socket.if_nametoindex("eth0")
     own, via = _socket.inet_aton(address), _socket.inet_aton(gateway)
     device = attribute(RTA_OIF, struct.pack("i", index))

@@ -156,8 +156,8 @@ def run(
 ) -> int:
     """Be the container's command, and return its exit code. Raises LaunchError if it cannot start.
 
-    *network* are QEMU's arguments for a card, if the container has an address. *started* is called
-    when the command runs.
+    *network* are QEMU's arguments for an interface, if the container has an address. *started* is
+    called when the command runs.
     """
     setup["address"] = own_address()
     wire, their_wire = socket.socketpair()

@@ -5,8 +5,8 @@ the engine (the package `wasmtime`) while it still sees the host's files, and in
 module itself: in the container's namespaces and groups, as its user and below its filter, like any
 other command. Only such a child imports this file.
 
-To compile a module takes a second for 10 MB. What comes of it is kept in a folder of the host, by
-the module's digest. A process without rights does it, since the module is the image's.
+To compile a module takes a second for 10 MB. What comes of it is kept in a directory of the host,
+by the module's digest. A process without rights does it, since the module is the image's.
 """
 
 from __future__ import annotations

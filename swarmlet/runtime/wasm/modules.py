@@ -120,7 +120,7 @@ def keep(path: str, compiled: bytes) -> None:
     new = f"{path}.{os.urandom(8).hex()}"  # not the pid: that is 1 in each container
     try:
         with open(new, "wb") as file:
-            os.fchmod(file.fileno(), 0o644)  # the folder is closed; a container's user gets this
+            os.fchmod(file.fileno(), 0o644)  # the directory is closed; a container's user gets this
             file.write(compiled)
             file.flush()
             os.fsync(file.fileno())  # or a power cut leaves machine code with holes, for ever
@@ -134,7 +134,7 @@ def keep(path: str, compiled: bytes) -> None:
 
 
 def oldest_beside(path: str, count_max: int) -> list[str]:
-    """Return what has to go from the folder of *path* so that it has *count_max* entries.
+    """Return what has to go from the directory of *path* so that it has *count_max* entries.
 
     Never *path*, which seems the oldest on a host whose clock is not set yet.
     """

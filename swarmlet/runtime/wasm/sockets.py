@@ -238,7 +238,7 @@ class Sockets:
         struct.pack_into("<QQB7xQQQQQ", view, result, 0, fd, SOCKET_STREAM, 1, 0, 0, 0, 0)
 
     def _fd_prestat_get(self, view: memoryview, fd: int, result: int) -> int | None:
-        """Programs look for folders from 3 on, until there is no such descriptor."""
+        """Programs look for directories from 3 on, until there is no such descriptor."""
         if fd != LISTENER:
             return BAD_DESCRIPTOR
         struct.pack_into("<BxxxI", view, result, OTHER_THAN_FOLDER, 0)

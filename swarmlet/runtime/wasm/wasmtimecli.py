@@ -2,9 +2,9 @@
 
 For hosts without the package (engine.py). The program is executed in the container like any other,
 and the module is its argument. Most builds need libraries of the host, which the image does not
-have. So program, loader and libraries are copied into one folder of the host, once for a release.
-A container gets that folder as a read-only mount that has no place in its file system: the engine
-has it as a descriptor, and the loader finds everything there by /proc/self/fd.
+have. So program, loader and libraries are copied into one directory of the host, once for a
+release. A container gets that directory as a read-only mount that has no place in its file system:
+the engine has it as a descriptor, and the loader finds everything there by /proc/self/fd.
 
 A module is compiled once (`wasmtime compile`), by a process without rights that sees no file but
 these. The container gets what comes of it as a further descriptor.
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 FIRST, PLAIN_LOG, NO_SOCKETS = 25, 30, 47
 #: Copies of the program that a host keeps: containers that were made before may need an old one.
 COPIES_MAX = 2
-#: In a copy: the program, its loader, a file with its release, and an empty folder to mount on.
+#: In a copy: the program, its loader, a file with its release, and an empty directory to mount on.
 PROGRAM, LOADER, RELEASE, WORK = "wasmtime", "loader", "release", "work"
 #: Also there: the boot in which its sums were last compared.
 CHECKED = ".checked"
@@ -141,7 +141,7 @@ def options_for(
     port = env.get("PORT", "")
     address = f"{'[::]' if has_ipv6 else '0.0.0.0'}:{port if port.isdecimal() else PORT}"
     network = ["-S", "inherit-network", "-S", "allow-ip-name-lookup"]
-    # Without its own cache, which would be a folder of the container's.
+    # Without its own cache, which would be a directory of the container's.
     options = ["run", "-C", "cache=n", f"--argv0={name}"]
     if data.startswith(COMPONENT):
         exports = section(data, COMPONENT_EXPORTS)
@@ -250,7 +250,7 @@ def _show(kernel: Linux, path: str) -> int:
 
 
 def copy_of(program: str, folder: str) -> str:
-    """Return the folder in *folder* that has a copy of *program* and all that it needs.
+    """Return the directory in *folder* that has a copy of *program* and all that it needs.
 
     Raises LaunchError if it does not work here.
     """
@@ -375,7 +375,7 @@ def compile_apart(kernel: Linux, engine: Program, data: bytes) -> bytes:
     pid = kernel.fork()
     if pid == 0:
         try:
-            # While this is the host's root, which alone comes through the folders above.
+            # While this is the host's root, which alone comes through the directories above.
             kernel.chdir(engine.copy)
             # The root of its user namespace, if there is one, whose file systems take no other's.
             kernel.setgroups([])

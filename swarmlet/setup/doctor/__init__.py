@@ -8,7 +8,7 @@ The life of an examination
     probe.py       a program of its own that tries the kernel's features in new namespaces, where
                    nothing can come to harm, and prints what happened
     firewalls.py   whether the host's firewall is in the way, and the commands that open it
-    traffic.py     programs that take our interfaces, tables that fill, cards that break VXLAN
+    traffic.py     programs that take our interfaces, tables that fill, interfaces that break VXLAN
     findings.py    one finding, the exit code, the summary                                   (pure)
 
 What always holds

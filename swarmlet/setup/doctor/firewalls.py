@@ -28,7 +28,7 @@ WHY = "the traffic between nodes, from containers to the outside, and to publish
 #: The ports after the node's own are WireGuard's: two for encrypted networks, one for detours.
 WIREGUARD_PORTS = 3
 ELSEWHERE = ip_address("192.0.2.1")  # RFC 5737
-#: Clients of IPv6 are redirected to ports that the kernel chooses (network/ipv6proxy.py), which no
+#: IPv6 clients are redirected to ports that the kernel chooses (network/ipv6proxy.py), which no
 #: command of ufw can name. firewalld has such a rule by itself.
 UFW_REDIRECTED = "-A ufw6-before-input -m conntrack --ctstate DNAT -j ACCEPT"
 #: For the lock of iptables-legacy, which another program may hold.
@@ -40,7 +40,7 @@ LEGACY_PROGRAMS = {4: "iptables-legacy", 6: "ip6tables-legacy"}
 class _Seen:
     name: str = ""  # of the firewall; "" for an unknown one
     error: str | None = None  # how it is in the way
-    zone: str = ""  # of firewalld, where the card has another than the default one
+    zone: str = ""  # of firewalld, where the interface has another than the default one
     outgoing: bool = False  # ufw drops that by default, too
 
 

@@ -120,7 +120,7 @@ def probe(folder: Path) -> Mapping[str, str | None]:
     """Let the probe try the features in namespaces of its own."""
     if os.geteuid() != 0:
         return dict.fromkeys(FEATURES, NOT_TRIED)
-    # -P: else root would run the modules of whichever folder the user is in.
+    # -P: else root would run the modules of whichever directory the user is in.
     argv = [sys.executable, "-Pm", "swarmlet.setup.doctor.probe", str(folder)]
     try:
         done = subprocess.run(  # noqa: TID251 (a command of the user's, not the daemon)

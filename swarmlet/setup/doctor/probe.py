@@ -2,7 +2,7 @@
 
 A program of its own, run as `python -m swarmlet.setup.doctor.probe FOLDER`: it moves to new
 namespaces, makes what the daemon would make, and ends; the namespaces and all in them end with it.
-Only the modules that the kernel loads for it stay loaded. FOLDER is where the state will be:
+Only the modules that the kernel loads for it stay loaded. Directory is where the state will be:
 overlayfs is tried on its file system.
 
 The output is {"feature": null or what went wrong}.

@@ -20,7 +20,7 @@ from swarmlet.setup.doctor.findings import Finding, feature
 
 PROC, INTERFACES = Path("/proc"), Path("/sys/class/net")
 NEARLY_FULL = 0.8
-#: Drivers whose cards, in some versions, give packets within VXLAN a wrong checksum.
+#: Drivers whose interfaces, in some versions, give packets within VXLAN a wrong checksum.
 BAD_CHECKSUMS = {"vmxnet3"}
 SIOCETHTOOL, ETHTOOL_GTXCSUM = 0x8946, 0x16  # linux/sockios.h, linux/ethtool.h
 IFREQ_BYTES = 40
@@ -149,7 +149,7 @@ def interfaces(group: str) -> Iterator[Finding]:
 
 
 def offloads_checksums(interface: str) -> bool:
-    """Whether the kernel leaves the checksums of what it sends to the card."""
+    """Whether the kernel leaves the checksums of what it sends to the interface."""
     value = (ctypes.c_uint32 * 2)(ETHTOOL_GTXCSUM, 0)  # struct ethtool_value
     request = struct.pack("16sP", interface.encode(), ctypes.addressof(value))
     try:

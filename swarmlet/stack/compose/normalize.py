@@ -26,7 +26,7 @@ LISTS = ("dns", "dns_search", "tmpfs", "env_file", "label_file")
 
 
 class Folder:
-    """Where the relative paths of a file begin, and the user's own folder for ~.
+    """Where the relative paths of a file begin, and the user's own directory for ~.
 
     *mounted* takes what services mount by such paths: only this host has it. In a file that is not
     *filled* a text with variables stays as it is: what it means is not known yet.

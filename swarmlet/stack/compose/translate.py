@@ -50,7 +50,7 @@ class Stack:
     builds: Mapping[str, Document] = frozendict()
     #: service -> the services that it waits for, each with a condition of depends_on
     waits: Mapping[str, Mapping[str, str]] = frozendict()
-    #: services with folders that lie beside the file, and so on one host
+    #: services with directories that lie beside the file, and so on one host
     bound: Sequence[str] = ()
     #: services that the file has for other profiles: they are neither deployed nor pruned
     inactive: Sequence[str] = ()

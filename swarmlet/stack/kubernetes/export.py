@@ -666,7 +666,7 @@ class Writer:
             kind = {"persistentVolumeClaim": {"claimName": claim}}
         short = source.removeprefix(PASSING).removeprefix(f"{self._stack}_")
         name = dns_label(short or mount["Target"])
-        if not source:  # it is neither the volume of that name, nor another container's folder
+        if not source:  # it is neither the volume of that name, nor another container's directory
             name = dns_label(f"own-{len(volumes)}-{name}")
         name = _add_volume(volumes, name, kind)
         written = {"name": name, "mountPath": mount["Target"], "readOnly": mount.get("ReadOnly")}

@@ -443,7 +443,7 @@ def _files(
         files = [file for some in found if some is not None for file in some]
         is_file = any(reference["File"]["Name"] == mount_path(mount) for _, reference in files)
         if any(some is not None for some in found) and not is_file:
-            # It hides what the image has in that folder, such as a server's default site.
+            # It hides what the image has in that directory, such as a server's default site.
             written["Mounts"].append(_in_memory(mount))
         for kind, reference in files:
             if group := pod.at("securityContext", "fsGroup").text():  # which may read them all
@@ -567,7 +567,7 @@ def _in_memory(mount: Spot, size: int = 0) -> Document:
 
 
 def _may_be_made(path: Spot, mount: Spot) -> bool:
-    """Whether a node makes the folder of a hostPath, or its subPath, if that is missing.
+    """Whether a node makes the directory of a hostPath, or its subPath, if that is missing.
 
     Without a type Kubernetes makes any. Here only that of a PersistentVolume is made, whose tasks
     are pinned: others would move to another node at an update, and go on without their data.

@@ -132,7 +132,7 @@ def volumes_of(namespace: str, pod: Spot, known: Known) -> list[Spot]:
 
 
 def writes_to_host_path(namespace: str, pod: Spot, known: Known) -> bool:
-    """Whether a claim of *pod* is a folder that another node would make empty."""
+    """Whether a claim of *pod* is a directory that another node would make empty."""
     written = (
         claim for claim, mount, *_ in _claimed(pod, known) if not mount.at("readOnly").flag()
     )
@@ -213,7 +213,7 @@ def _claimed(pod: Spot, known: Known) -> Iterator[tuple[Spot, Spot, Document | N
 
 
 def _other_users(root: str, known: Known) -> list[str]:
-    """The other services that have the folder or share *root*, or a part of it."""
+    """The other services that have the directory or share *root*, or a part of it."""
     return sorted(
         name
         for name, spec in known.earlier.services.items()
@@ -254,7 +254,7 @@ def _driver_options(mount: Document) -> Mapping[str, str]:
 
 
 def _place_of_volume(volume: Spot | None) -> str:
-    """`/srv` or `nas:/export`; "" for a folder that the node chooses."""
+    """`/srv` or `nas:/export`; "" for a directory that the node chooses."""
     if volume is None:
         return ""
     if share := volume.at("nfs"):
