@@ -12,7 +12,7 @@ import logging
 import math
 import random
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -105,6 +105,7 @@ class Setup:
     disk: DurableDir | None = None
     segment_bytes: int = SEGMENT_BYTES
     snapshot_entries: int = SNAPSHOT_ENTRIES
+    last_resorts: Callable[[], Collection[ServerId]] = tuple
 
 
 class Driver:
@@ -222,6 +223,7 @@ class Driver:
             rng=self._rng,
             trace=self._trace,
         )
+        core.last_resorts = self._setup.last_resorts
         self._asking = ReadRequests(core, number)
         self._laggards = Laggards(core)
         self._appender = Appender(
@@ -479,14 +481,18 @@ class Driver:
         """Return the voter whose log is the longest, of those heard from lately."""
         core = self._core
         candidates = [
-            (progress.recent_active, progress.match_index, server)
+            server
             for server, progress in core.progress.items()
             if server != self.server
             and server in core.configuration.voters
             and (progress.recent_active or not progress.silent)  # none is active after a check
             and not progress.recovering
         ]
-        return max(candidates)[-1] if candidates else None
+        return max(
+            core.preferred(candidates),
+            key=lambda s: (core.progress[s].recent_active, core.progress[s].match_index, s),
+            default=None,
+        )
 
     # Messages.
     def deliver(self, sender: ServerId, message: Message) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from raft import quorum
 from raft.config import ELECTION_ROUND_TRIPS, Config
@@ -86,6 +86,8 @@ class Elections(Heartbeats):
         self._election_timeout = 0
         #: Those of the config, or more where the other servers are far.
         self.election_ticks = config.election_ticks
+        #: Returns the servers that are offered leadership only if no other can take it.
+        self.last_resorts: Callable[[], Collection[ServerId]] = tuple
 
     def allow_for(self, round_trip: float) -> None:
         """Let the election timeout fit a *round_trip* of so many ticks, from now on.
@@ -307,6 +309,12 @@ class Elections(Heartbeats):
             self._trace(LowerTermIgnored(self.term, message, sender, message.term))
 
     # Transfer of leadership.
+    def preferred(self, candidates: list[ServerId]) -> list[ServerId]:
+        """Return *candidates* without the last resorts, unless none of the others answers."""
+        last_resorts = self.last_resorts()
+        others = [server for server in candidates if server not in last_resorts]
+        return candidates if all(self.progress[server].silent for server in others) else others
+
     def transfer(self, transferee: ServerId) -> None:
         """Hand leadership to *transferee*, within an election timeout or not at all (3.10)."""
         if self.role is Role.FOLLOWER:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -70,6 +70,7 @@ class Replica(Driver):
         disk: takes the place of *directory*, for tests.
         segment_bytes: the size of a segment of the log.
         snapshot_entries: entries after which a snapshot is due, at the latest.
+        last_resorts: returns the servers that are offered leadership only if no other can take it.
     """
 
     def __init__(
@@ -85,6 +86,7 @@ class Replica(Driver):
         disk: DurableDir | None = None,
         segment_bytes: int = SEGMENT_BYTES,
         snapshot_entries: int = SNAPSHOT_ENTRIES,
+        last_resorts: Callable[[], Collection[ServerId]] = tuple,
     ) -> None:
         super().__init__(
             Setup(
@@ -98,6 +100,7 @@ class Replica(Driver):
                 disk=disk,
                 segment_bytes=segment_bytes,
                 snapshot_entries=snapshot_entries,
+                last_resorts=last_resorts,
             )
         )
 

@@ -311,6 +311,7 @@ class JoinRequest:
     listen: str = ""
     data_path: str = ""
     availability: Availability = Availability.ACTIVE
+    witness: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

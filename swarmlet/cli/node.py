@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from swarmlet.cli.app import App, Misuse, emit, progress
+from contextlib import suppress
+
+from swarmlet.cli.app import App, Misuse, complain, emit, progress
 from swarmlet.cli.common import (
     change,
     document_format_option,
@@ -17,6 +19,8 @@ from swarmlet.cli.common import (
 )
 from swarmlet.cli.declare import Choice, Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import facts, human_memory, inspect_each, show
+from swarmlet.cli.quorum import warn_of_quorum
+from swarmlet.client.sync import ClientError
 from swarmlet.docker.parsing import parse_pair
 lazy from swarmlet.cli.members import human_rtt
 lazy from swarmlet.cli.service_show import show_tasks
@@ -60,6 +64,8 @@ def ls(app: App, filters: Any, format_: str, quiet: bool, no_trunc: bool, rtt: b
             row["RTT"] = human_rtt(found[row["ID"]]["RTT"]) if row["ID"] in found else ""
         columns = (*COLUMNS, ("RTT", "RTT"))
     show(rows, columns, format_, quiet=quiet)
+    if not (quiet or format_ or filters):
+        warn_of_quorum(nodes)
 
 
 def _row(
@@ -87,11 +93,16 @@ def _row(
         "Self": "true" if is_own else "false",
         "Hostname": document["Description"]["Hostname"],
         "Status": f"{state} ({', '.join(faults)})" if faults else state,
-        "Availability": document["Spec"]["Availability"].capitalize(),
+        "Availability": _availability(document).capitalize(),
         "ManagerStatus": status,
         "TLSStatus": tls,
         "EngineVersion": document["Description"]["Engine"]["EngineVersion"],
     }
+
+
+def _availability(document: Mapping[str, Any]) -> str:
+    availability: str = document["Spec"]["Availability"]
+    return f"{availability} (witness)" if document.get("Witness") else availability
 
 
 @command()
@@ -123,7 +134,7 @@ def _pretty(document: Mapping[str, Any]) -> list[str]:
         ("Labels", " ".join(f"{k}={v}" for k, v in sorted(labels.items()))),
         ("Role", document["Spec"]["Role"]),
         ("State", document["Status"]["State"]),
-        ("Availability", document["Spec"]["Availability"]),
+        ("Availability", _availability(document)),
         ("Address", document["Status"]["Addr"]),
         ("Manager", f"{manager['Addr']}, {manager['Reachability']}" if manager else ""),
         ("Leader", "yes" if manager.get("Leader") else ""),
@@ -194,6 +205,8 @@ def update(
         _warn_of_volumes(app, document["ID"], name)
     _update(app, document, {k: v for k, v in changes.items() if v}, added, removed)
     print(name, flush=True)
+    if role and not quiet:
+        _warn_of_quorum(app)
     if availability == "drain" and not detach:
         watch_drain(app.client, document["ID"], name, quiet=quiet)
 
@@ -239,6 +252,13 @@ def _set_role(app: App, name: str, role: str) -> None:
     _update(app, document, {"Role": role})
     verb = "promoted to" if role == "manager" else "demoted from"
     emit(f"Node {name} {verb} a manager in the swarm.")
+    if document.get("Witness"):
+        complain(f"Node {name} stays a witness: it runs no tasks, and votes only as a manager.")
+
+
+def _warn_of_quorum(app: App) -> None:
+    with suppress(ClientError):  # this node may have just demoted itself
+        warn_of_quorum(app.client.get("/nodes"), roles_changed=True)
 
 
 @command()
@@ -250,6 +270,7 @@ def promote(app: App, nodes: tuple[str, ...]) -> None:
     swarmlet node promote h2 h3
     """
     for_each(nodes, lambda name: _set_role(app, name, "manager"))
+    _warn_of_quorum(app)
 
 
 @command()
@@ -261,6 +282,7 @@ def demote(app: App, nodes: tuple[str, ...]) -> None:
     swarmlet node demote h3
     """
     for_each(nodes, lambda name: _set_role(app, name, "worker"))
+    _warn_of_quorum(app)
 
 
 @command()

@@ -27,8 +27,9 @@ from swarmlet.cli.declare import (
     refused_option,
 )
 from swarmlet.cli.output import label_fields, parse_time, show
+from swarmlet.cli.quorum import warn_of_few_managers, warn_of_quorum
 from swarmlet.cli.terminal import Meter
-from swarmlet.client.sync import Refused
+from swarmlet.client.sync import ClientError, Refused
 from swarmlet.docker.parsing import parse_pair
 from swarmlet.docker.units import human_age
 from swarmlet.util.numerals import parse_duration
@@ -61,8 +62,7 @@ LISTEN = option(
 _availability = option(
     "--availability",
     type=Choice("active", "pause", "drain"),
-    default="active",
-    help="Whether this node runs tasks.",
+    help="Whether this node runs tasks (default active).",
 )
 _data_path = option(
     "--data-path-addr",
@@ -167,7 +167,7 @@ def init(app: App, **options: Any) -> None:
         "ListenAddr": options["listen_addr"],
         "DataPathAddr": options["data_path_addr"],
         "DataPathPort": options["data_path_port"],
-        "Availability": options["availability"],
+        "Availability": options["availability"] or "active",
         "DefaultAddrPool": list(options["pools"]),
         "SubnetSize": options["bits"] or 0,
         "ForceNewCluster": options["force_new_cluster"],
@@ -240,6 +240,12 @@ def join_command(app: App, role: str, token: str = "") -> str:
 @ADVERTISE
 @LISTEN
 @_availability
+@option(
+    "--witness",
+    is_flag=True,
+    help="Join as a manager that only votes: it runs no tasks, keeps no images and does not stay "
+    "the leader. Needs a manager token.",
+)
 @_data_path
 @argument("addresses", metavar="MANAGER[:PORT]...", nargs=-1)
 @pass_app
@@ -257,19 +263,41 @@ def join(app: App, addresses: tuple[str, ...], **options: Any) -> None:
         )
     if not addresses:
         raise Misuse("the address of a manager is missing, such as 10.0.0.1")
+    witness = options["witness"]
+    if witness and options["availability"] in ("active", "pause"):
+        raise Misuse("a witness runs no tasks: leave out --availability")
     body = {
         "RemoteAddrs": list(addresses),
         "JoinToken": options["token"],
         "AdvertiseAddr": options["advertise_addr"],
         "ListenAddr": options["listen_addr"],
         "DataPathAddr": options["data_path_addr"],
-        "Availability": options["availability"],
+        "Availability": options["availability"] or ("drain" if witness else "active"),
+        "Witness": witness,
     }
     with Meter("Joining") as meter:
         meter.say(f"waiting for {' or '.join(addresses)} to let this node in")
         app.client.post("/swarm/join", body)
-    emit(f"This node joined a swarm as a {'manager' if _is_manager(app) else 'worker'}.")
+    role = "manager" if _is_manager(app) else "worker"
+    swarm = app.client.get("/info")["Swarm"]
+    nodes = []
+    if role == "manager":
+        with suppress(ClientError):  # the node has joined, even if no leader answers just now
+            nodes = app.client.get("/nodes")
+    is_ordinary = any(node["ID"] == swarm["NodeID"] and not node.get("Witness") for node in nodes)
+    if witness and (role == "worker" or is_ordinary):
+        raise Failure(
+            f"this node joined as a drained {role}, not as a witness, because the leader or this "
+            "daemon has an older release. It runs no tasks. To make it a witness, upgrade them, "
+            "remove this node from the swarm, and join again"
+        )
+    emit(f"This node joined a swarm as a {'witness' if witness else role}.")
     _tell_encryption(app)
+    if role == "manager":
+        warn_of_quorum(nodes, roles_changed=True)
+    else:
+        managers = {manager["NodeID"] for manager in swarm.get("RemoteManagers") or ()}
+        warn_of_few_managers(len(managers - {""}), has_workers=True)
 
 
 @command()

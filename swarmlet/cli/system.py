@@ -74,6 +74,8 @@ def _info_rows(document: Mapping[str, Any]) -> list[tuple[str, str]]:
     cluster = swarm.get("Cluster") or {}
     is_manager = swarm["ControlAvailable"] or swarm["LocalNodeState"] == "locked"
     role = "manager" if is_manager else "worker"
+    if swarm.get("Witness"):
+        role += " (witness)"
     is_in = swarm["LocalNodeState"] != "inactive"
     managers = ", ".join(manager["Addr"] for manager in swarm.get("RemoteManagers") or ())
     counts = f"{swarm['Nodes']} ({swarm['Managers']} managers)" if swarm.get("Nodes") else ""

@@ -35,6 +35,7 @@ from swarmlet.identity import (
 )
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.identity.certificates import digest_of
+from swarmlet.manager import witnesses
 from swarmlet.manager.assignments import managers_of
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import Leadership
@@ -115,6 +116,8 @@ class ManagerEnrolment:
                     refuse_other_family(state, node.facts.address)
                     if node.spec.role is Role.MANAGER:
                         refuse_as_manager(state, node)
+                    if request.facts.facts.get("witness"):
+                        node = witnesses.admit(state, node)
                 except (SpecError, ControlError) as exc:
                     raise EnrolmentRefused(JoinFault.REQUEST, str(exc)) from exc
                 node = dataclasses.replace(node, issuer=digest_of(cluster.ca_certificate))

@@ -103,7 +103,11 @@ async def join_cluster(
         name=settings.host_name,
         address=format_address((reach.advertise, reach.port)),
         version=VERSION,
-        facts={"availability": request.availability.value, "schema": str(SCHEMA)},
+        facts={
+            "availability": request.availability.value,
+            "schema": str(SCHEMA),
+            "witness": "true" if request.witness else "",
+        },
     )
     issued = await _enrol(managers, token, key, facts)
     credentials = await adopt_identity(vault, issued.chain, issued.bundle)

@@ -61,6 +61,7 @@ from swarmlet.manager.membership import (
     Remove,
     SetRole,
     better_leader,
+    handicap,
     next_change,
     voters_wanted,
 )
@@ -216,6 +217,7 @@ class Manager:
             transport=self.link,
             rng=rng,
             cluster=cluster_bytes(cluster),
+            last_resorts=self._witnesses,
         )
         self.store.attach(self.replica)
         self.log_key = LogKeyKeeper(vault)
@@ -473,11 +475,11 @@ class Manager:
                 logger.info("leadership not handed over reason=%s", exc)
 
     async def _give_way(self) -> None:
-        """Hand leadership to a manager that all nodes reach, if this one is behind a router."""
+        """Hand leadership to a better manager, if this one is a witness or behind a router."""
         while True:
             state, status = self.store.state, self.replica.status
             own = state.nodes.get(self._node)
-            if own is None or not own.facts.is_behind_router:
+            if own is None or not any(handicap(own)):
                 await self.store.wait_beyond(state.index)
                 continue
             in_step = {
@@ -486,13 +488,13 @@ class Manager:
                 if not (one.learner or one.silent or one.recovering)
                 if one.match_index >= status.commit_index
             }
-            if (other := better_leader(state.nodes, in_step)) is None:
+            if (other := better_leader(state.nodes, in_step, own)) is None:
                 await trio.sleep(MEMBERSHIP_RETRY)
                 continue
             try:
                 await self.replica.transfer_leadership(ServerId(other))
             except TransferFailed as exc:
-                logger.info("leadership stays behind a router reason=%s", exc)
+                logger.info("leadership not handed over reason=%s", exc)
             await trio.sleep(GIVE_WAY_PAUSE)
 
     # Membership.
@@ -592,6 +594,9 @@ class Manager:
             with suppress(BadMessage):
                 return unpack_untrusted(ManagerView, context)
         return ManagerView(node=NodeId(""), address="", port=0)
+
+    def _witnesses(self) -> set[ServerId]:
+        return {ServerId(n.facts.raft_server) for n in self.store.state.nodes.values() if n.witness}
 
     def _server_of(self, node: NodeId) -> ServerId | None:
         row = self.store.state.nodes.get(node)

@@ -43,6 +43,7 @@ from swarmlet.manager import (
     networks,
     rootrotation,
     secrets,
+    witnesses,
 )
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.changes import check_same_kind, delete_service, new_id, put_size, put_spec
@@ -379,6 +380,7 @@ class Control:
         def write(state: ClusterState, draft: Draft) -> Node:
             current: Node = find_row(state, Table.NODE, node)
             check_version(current, version)
+            witnesses.check_update(current, spec)
             if spec.role is Role.WORKER and current.spec.role is Role.MANAGER:
                 _refuse_losing_quorum(state, current, self.view)
             if spec.role is Role.MANAGER and current.spec.role is Role.WORKER:

@@ -222,6 +222,8 @@ def why_away(view: View, node: Node) -> str | None:
         return "disconnected"
     if shuts_down(view, node.id):
         return "shutting down"
+    if node.witness:
+        return "witness"
     if node.spec.availability is not Availability.ACTIVE:
         return f"availability {node.spec.availability}"
     if levels.is_outdated(node):

@@ -92,7 +92,9 @@ def find_tag_holders(
     ring = sorted(
         (_position(node.id), node.id)
         for node in (state.nodes.values() if tags else ())
-        if node.state is NodeState.READY and node.facts.schema >= SAFE_DEFAULTS
+        if node.state is NodeState.READY
+        and node.may_hold_data
+        and node.facts.schema >= SAFE_DEFAULTS
     )
     able = {id_ for _, id_ in ring}
     drained = {id_ for id_ in able if state.nodes[id_].spec.availability is Availability.DRAIN}

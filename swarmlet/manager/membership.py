@@ -104,22 +104,39 @@ def next_change(
             return Remove(server)
     if len(voters) < wanted and standby is not None:
         return Promote(managers[standby].id, standby)
+    spare = {*voters} - {own_server}
+    if own_server in managers and managers[own_server].witness:
+        # A witness can hand leadership only to a voter, so one ordinary manager must have a vote.
+        ordinary = {s for s in alive.intersection(managers) if not managers[s].witness}
+        if successors := ordinary.intersection(voters):
+            spare.remove(min(successors))
+        elif waiting := ordinary.intersection(learners):
+            return Promote(managers[min(waiting)].id, min(waiting))
     if len(voters) > wanted:
-        return Demote(max({*voters} - {own_server}, key=lambda s: (s not in alive, s)))
+        return Demote(max(spare, key=lambda s: (s not in alive, s))) if spare else None
     # A lost voter is replaced in two steps: with the standby there is one too many, see above.
     if lost and (heard := alive.intersection(learners, managers)):
         return Promote(managers[min(heard)].id, min(heard))
     return None
 
 
-def better_leader(nodes: Mapping[NodeId, Node], servers: Collection[int]) -> int | None:
-    """Return which of *servers* should lead in place of one that is behind a router.
+def handicap(node: Node) -> tuple[bool, bool]:
+    """Return what speaks against *node* as the leader, the weightier reason first.
 
-    A new node needs a session with the leader before it can reach what is behind routers.
+    A witness is meant to be a small machine. A leader behind a router keeps new nodes out, since
+    they need a session with the leader before they can reach what is behind routers.
     """
-    able = (
-        node.facts.raft_server
-        for _, node in sorted(nodes.items())
-        if node.spec.role is Role.MANAGER and not node.facts.is_behind_router
-    )
-    return next((server for server in able if server in servers), None)
+    return node.witness, node.facts.is_behind_router
+
+
+def better_leader(
+    nodes: Mapping[NodeId, Node], servers: Collection[int], leader: Node
+) -> int | None:
+    """Return which of *servers* should lead in place of *leader*; None if none is better."""
+    better = [
+        (handicap(node), node.id, node.facts.raft_server)
+        for node in nodes.values()
+        if node.spec.role is Role.MANAGER and node.facts.raft_server in servers
+        if handicap(node) < handicap(leader)
+    ]
+    return min(better)[-1] if better else None

@@ -98,3 +98,13 @@ def test_each_part_of_an_image_has_copies_of_its_own() -> None:
     assert find_holders(state, IMAGES, held, lacks).keys() == {x2.id}
     lacks[x1.id] = {"sha256:a": ("arm",)}
     assert find_holders(state, IMAGES, held, lacks).keys() == {x2.id, a2.id}
+
+
+def test_a_witness_gets_no_copy_even_if_no_other_node_is_left() -> None:
+    spec = NodeSpec(role=Role.MANAGER, availability=Availability.DRAIN)
+    drained = dataclasses.replace(node("spare"), spec=spec)
+    held, pushed = {"sha256:a": frozenset({NodeId("h1")})}, {NodeId("h1"): frozenset(IMAGES)}
+    assert list(find_tag_holders(state_of(node("h1"), drained), held, pushed)) == ["spare"]
+    state = state_of(node("h1"), dataclasses.replace(drained, witness=True))
+    assert find_tag_holders(state, held, pushed) == {}
+    assert find_holders(state, IMAGES, held) == {}

@@ -150,5 +150,27 @@ def test_a_leader_behind_a_router_gives_way_to_a_voter_that_all_reach() -> None:
 
     leaving = manager(3, spec=NodeSpec(role=Role.WORKER))
     nodes = {n.id: n for n in (hidden(1), hidden(2), leaving, manager(4))}
-    assert better_leader(nodes, {2, 3, 4}) == 4
-    assert better_leader(nodes, {2, 3}) is None
+    assert better_leader(nodes, {2, 3, 4}, hidden(1)) == 4
+    assert better_leader(nodes, {2, 3}, hidden(1)) is None
+
+    witness = manager(5, witness=True)
+    nodes[witness.id] = witness
+    assert better_leader(nodes, {2, 5}, hidden(1)) is None
+    assert better_leader(nodes, {2, 4}, witness) == 4
+    assert better_leader(nodes, {2}, witness) == 2
+
+
+def test_a_witness_leads_only_while_no_ordinary_manager_is_up_to_date() -> None:
+    witness = manager(1, witness=True)
+    nodes = {n.id: n for n in (witness, manager(2, witness=True), manager(3))}
+    assert better_leader(nodes, {1, 2, 3}, witness) == 3
+    assert better_leader(nodes, {1, 2}, witness) is None
+
+
+def test_a_witness_with_the_only_vote_gives_one_to_an_ordinary_manager() -> None:
+    nodes = {n.id: n for n in (manager(1, witness=True), manager(2))}
+    assert next_change(nodes, {1}, {2}, own_server=1) == Promote(NodeId("n2"), 2)
+    assert next_change(nodes, {1}, {2}, own_server=1, silent={2}) is None
+    assert next_change(nodes, {1, 2}, (), own_server=1) is None  # it hands leadership over now
+    assert next_change(nodes, {1, 2}, (), own_server=2) == Demote(1)
+    assert next_change(nodes, {2}, {1}, own_server=2) is None

@@ -167,6 +167,7 @@ class Member:
             disk=self.disk,
             segment_bytes=64 << 10,
             snapshot_entries=cluster.snapshot_entries,
+            last_resorts=lambda: cluster.last_resorts,
         )
         with trio.CancelScope() as self._scope:
             try:
@@ -214,6 +215,7 @@ class Cluster:
         self.rng = random.Random(seed)
         self.config = config
         self.snapshot_entries = snapshot_entries
+        self.last_resorts: set[ServerId] = set()
         self.keys = keys
         self.wires = Wires()
         self.wires.nursery = nursery

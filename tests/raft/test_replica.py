@@ -375,6 +375,38 @@ async def test_leadership_is_handed_over_without_an_election_timeout(
         await c.propose(b"goes on")
 
 
+@pytest.mark.parametrize("disk_is_full", [False, True])
+async def test_a_last_resort_is_not_offered_leadership_while_another_can_take_it(
+    autojump_clock: MockClock, disk_is_full: bool
+) -> None:
+    async with cluster(3) as c:
+        leader = await c.leader()
+        ordinary, witness = sorted(await others(c, leader), key=lambda node: node.server)
+        c.last_resorts.add(witness.server)  # of equal logs, the higher id would win
+        await c.propose(b"all have this")
+        await trio.sleep(1)
+        leader.disk.full = disk_is_full
+        if not disk_is_full:
+            await leader.replica.transfer_leadership()
+        while leader.leads:
+            await leader.replica.propose(bytes(8_000), timeout=1)
+            await trio.sleep(0.1)
+        assert await c.leader() is ordinary
+
+
+async def test_a_last_resort_is_offered_leadership_if_no_other_answers(
+    autojump_clock: MockClock,
+) -> None:
+    async with cluster(3) as c:
+        leader = await c.leader()
+        away, witness = await others(c, leader)
+        c.last_resorts.add(witness.server)
+        c.wires.isolate(away.server)
+        await trio.sleep(10)
+        await leader.replica.transfer_leadership()
+        assert await c.leader() is witness
+
+
 async def test_leadership_is_handed_over_right_after_a_check_of_the_quorum(
     autojump_clock: MockClock,
 ) -> None:

@@ -93,6 +93,8 @@ def write_node(
         },
         "Status": {"State": node_state(node, view), "Addr": facts.address},
     }
+    if node.witness:
+        document["Witness"] = True
     reason = ""
     if node.role is Role.MANAGER:
         document["ManagerStatus"], reason = _write_manager(node, view, leader, peers)

@@ -61,14 +61,20 @@ def _read_init_spec(fields: Fields) -> ClusterSpec:
 def read_join(body: Any) -> JoinRequest:
     """Raises SpecError."""
     fields = Fields(body)
+    witness = fields.flag("Witness")
+    # A leader of an older release knows no witnesses, but it runs no tasks on a drained node.
+    default = Availability.DRAIN if witness else Availability.ACTIVE
     request = JoinRequest(
         addresses=fields.texts("RemoteAddrs"),
         token=fields.text("JoinToken"),
         advertise=fields.text("AdvertiseAddr"),
         listen=_listen(fields),
-        availability=fields.choice("Availability", Availability, Availability.ACTIVE),
+        availability=fields.choice("Availability", Availability, default),
         data_path=fields.text("DataPathAddr"),
+        witness=witness,
     )
+    if witness and request.availability is not Availability.DRAIN:
+        raise SpecError("Availability", "a witness runs no tasks, so it can only be drain")
     if not request.addresses:
         raise SpecError("RemoteAddrs", "give the address of a manager, such as 10.0.0.1")
     if len(request.addresses) > ADDRESSES_MAX:

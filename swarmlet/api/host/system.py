@@ -306,6 +306,9 @@ async def _swarm_info(node: LocalNode) -> dict[str, Any]:
         document["NodeDomain"] = here.domain
     if document["ControlAvailable"]:
         document |= await _summary(node)
+        view = node.own_view
+        if view is not None and (own := view.state.nodes.get(here.node_id)) and own.witness:
+            document["Witness"] = True
     elif here.role is Role.WORKER and here.cluster_id:
         document["Cluster"] = {"ID": here.cluster_id}  # Docker tells a worker nothing; 0.1.0 did
     return document
