@@ -179,8 +179,9 @@ class _Connection:
         self._peer = peer
         self._on_idle = on_idle
         self._body_seconds = PAUSE_SECONDS if may_pause else BODY_SECONDS
-        head_bytes = KNOWN_HEAD_BYTES_MAX if may_pause else HEAD_BYTES_MAX
-        self._wire = h11.Connection(h11.SERVER, max_incomplete_event_size=head_bytes)
+        self._head_bytes = KNOWN_HEAD_BYTES_MAX if may_pause else HEAD_BYTES_MAX
+        self._wire = h11.Connection(h11.SERVER, self._head_bytes)
+        self._unread = b""  # what came after the last request
         self._began = False  # some bytes of a head are here
         self._body_is_late = False
         self._wants_body = True  # an answer to HEAD has none
@@ -226,7 +227,9 @@ class _Connection:
             await linger(self._stream)
             return False
         if self._wire.our_state is h11.DONE and self._wire.their_state is h11.DONE:
-            self._wire.start_next_cycle()
+            # A new parser, because empty lines must be taken out of what the old one has read.
+            self._unread, _ = self._wire.trailing_data
+            self._wire = h11.Connection(h11.SERVER, self._head_bytes)
             return True
         return False
 
@@ -239,8 +242,12 @@ class _Connection:
             while True:
                 event = self._wire.next_event()
                 if event is h11.NEED_DATA:
-                    data = await self._stream.receive_some(RECEIVE_BYTES)
+                    data = self._unread or await self._stream.receive_some(RECEIVE_BYTES)
+                    self._unread = b""
                     if not self._began and data:
+                        # Some clients send an empty line after a body (RFC 9112, section 2.2).
+                        if not (data := data.lstrip(b"\r\n")):
+                            continue
                         self._began = True
                         self._on_idle(False)
                         scope.deadline = trio.current_time() + HEAD_SECONDS

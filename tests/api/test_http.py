@@ -79,6 +79,15 @@ class Wire:
 GET = b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
+async def test_empty_lines_before_a_request_are_ignored(nursery: trio.Nursery) -> None:
+    wire = Wire(nursery, echo)
+    post = b"POST /b HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc"
+    await wire.send(b"\r\n" + post + b"\r\n" + post + b"\r\n")
+    await wire.send(b"\r\n" + GET)
+    await wire.stream.send_eof()
+    assert (await wire.read_all()).count(b"HTTP/1.1 200") == 3
+
+
 async def test_connection_is_kept_and_requests_may_wait_in_it(nursery: trio.Nursery) -> None:
     wire = Wire(nursery, echo)
     await wire.send(GET + b"POST /v1.41/b HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc")
