@@ -212,7 +212,7 @@ class Raft(Elections):
         if (self.lame or self.diverged) and self.transferee == NOBODY:
             odd = {self.server, *self._comparison.odd}
             others = [s for s in self.configuration.voters if s in self.progress and s not in odd]
-            if others:
+            if others := self.preferred(others):
                 self.transfer(max(others, key=lambda s: (self.progress[s].match_index, s)))
 
     def _check_quorum(self) -> None:

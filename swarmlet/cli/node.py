@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from swarmlet.cli.app import App, Misuse, complain, emit, progress
+from swarmlet.cli.app import App, Failure, Misuse, complain, emit, progress
 from swarmlet.cli.common import (
     change,
     document_format_option,
@@ -171,6 +171,12 @@ _label_type = Parsed(parse_pair, "key=value")
 )
 @option("--role", type=Choice("worker", "manager"), help="Make it a worker or a manager.")
 @option(
+    "--witness",
+    type=Choice("true", "false"),
+    help="true: drain this manager and let it only vote; false: make it an ordinary node, which "
+    "stays drained until you change its availability.",
+)
+@option(
     "--label-add", "added", type=_label_type, multiple=True, help="Set a label, such as zone=north."
 )
 @option("--label-rm", "removed", multiple=True, metavar="KEY", help="Remove a label, by its key.")
@@ -183,6 +189,7 @@ def update(
     name: str,
     availability: str | None,
     role: str | None,
+    witness: str | None,
     added: tuple[tuple[str, str], ...],
     removed: tuple[str, ...],
     detach: bool,
@@ -196,6 +203,10 @@ def update(
     swarmlet node update --availability drain h2
     swarmlet node update --label-add zone=north h2
     """
+    if witness == "true":
+        if availability in ("active", "pause"):
+            raise Misuse("a witness runs no tasks: leave out --availability")
+        availability = "drain"
     changes = {"Availability": availability, "Role": role}
     document = app.client.get(f"/nodes/{own_or(app, name)}")
     missing = [key for key in removed if key not in (document["Spec"].get("Labels") or {})]
@@ -203,7 +214,9 @@ def update(
         raise Misuse(f"--label-rm: node {name} has no label {missing[0]!r}")
     if availability == "drain":
         _warn_of_volumes(app, document["ID"], name)
-    _update(app, document, {k: v for k, v in changes.items() if v}, added, removed)
+    _update(app, document, {k: v for k, v in changes.items() if v}, added, removed, witness)
+    if witness == "true" and not app.client.get(f"/nodes/{document['ID']}").get("Witness"):
+        raise Failure(f"node {name} is drained, but no witness: upgrade all managers first")
     print(name, flush=True)
     if role and not quiet:
         _warn_of_quorum(app)
@@ -232,6 +245,7 @@ def _update(
     changes: Mapping[str, Any],
     added: tuple[tuple[str, str], ...] = (),
     removed: tuple[str, ...] = (),
+    witness: str | None = None,
 ) -> None:
     path = f"/nodes/{document['ID']}"
 
@@ -239,7 +253,7 @@ def _update(
         labels = node["Spec"].get("Labels") or {}
         kept = {key: value for key, value in labels.items() if key not in removed} | dict(added)
         spec = {**node["Spec"], **changes, "Labels": kept}
-        app.client.post(f"{path}/update", spec, version=node["Version"]["Index"])
+        app.client.post(f"{path}/update", spec, version=node["Version"]["Index"], witness=witness)
 
     change(app, path, send, document)
 
@@ -253,7 +267,7 @@ def _set_role(app: App, name: str, role: str) -> None:
     verb = "promoted to" if role == "manager" else "demoted from"
     emit(f"Node {name} {verb} a manager in the swarm.")
     if document.get("Witness"):
-        complain(f"Node {name} stays a witness: it runs no tasks, and votes only as a manager.")
+        complain(f"Node {name} stays a witness and runs no tasks; see `node update --witness`.")
 
 
 def _warn_of_quorum(app: App) -> None:

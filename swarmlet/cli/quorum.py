@@ -19,7 +19,7 @@ def warn_of_few_managers(managers: int, *, has_workers: bool, has_witness: bool 
     """Say how to add managers if there are too few."""
     if not 0 < managers < MANAGERS_MIN:
         return
-    ways = ["`swarmlet node promote NODE`"] if has_workers else []
+    ways = ["`swarmlet node promote NODE` on a manager,"] if has_workers else []
     ways.append("the join command from `swarmlet token manager`")
     witness = (
         "" if has_witness else "\nWith `join --witness`, a small host only votes and runs no tasks."

@@ -374,20 +374,20 @@ class Control:
 
     # Nodes.
 
-    async def update_node(self, node: NodeId, spec: NodeSpec, *, version: int) -> Node:
+    async def update_node(
+        self, node: NodeId, spec: NodeSpec, *, version: int, witness: bool | None = None
+    ) -> Node:
         check_node(spec)
 
         def write(state: ClusterState, draft: Draft) -> Node:
             current: Node = find_row(state, Table.NODE, node)
             check_version(current, version)
-            witnesses.check_update(current, spec)
             if spec.role is Role.WORKER and current.spec.role is Role.MANAGER:
                 _refuse_losing_quorum(state, current, self.view)
             if spec.role is Role.MANAGER and current.spec.role is Role.WORKER:
                 levels.refuse_as_manager(state, current)
             changed = dataclasses.replace(
-                current,
-                spec=spec,
+                witnesses.updated(state, current, spec, witness),
                 settled_after=current.version,
                 updated_at=self._leadership.now(),
             )

@@ -1,6 +1,6 @@
 """The rules for a witness: a manager that votes, runs no tasks and holds no data.
 
-Pure. A witness is drained from its first record on and can never be made active, so every rule
+Pure. A witness is drained from its first record on and for as long as it is one, so every rule
 for drained nodes holds for it. It stays a witness when it is demoted, because demoting and
 promoting a manager is how its log is repaired. membership.py keeps it from staying the leader.
 """
@@ -24,11 +24,20 @@ def admit(state: ClusterState, node: Node) -> Node:
     return dataclasses.replace(node, spec=drained, witness=True)
 
 
-def check_update(node: Node, spec: NodeSpec) -> None:
-    """Refuse a *spec* that would let a witness run tasks. Raises BadRequest."""
-    if node.witness and spec.availability is not Availability.DRAIN:
-        name = node.spec.name or node.facts.hostname
+def updated(state: ClusterState, node: Node, spec: NodeSpec, witness: bool | None) -> Node:
+    """Return *node* with *spec*. Only an explicit *witness* changes whether it is one.
+
+    Raises BadRequest.
+    """
+    name = node.spec.name or node.facts.hostname
+    witness = node.witness if witness is None else witness
+    if witness and not node.witness:
+        if spec.role is not Role.MANAGER:
+            raise BadRequest(f"only a manager can be a witness: add --role manager for node {name}")
+        levels.require(state, levels.SAFE_DEFAULTS, "witnesses")
+    if witness and spec.availability is not Availability.DRAIN:
         raise BadRequest(
             f"node {name} is a witness and runs no tasks, so its availability stays drain. To run "
-            "tasks there, demote it, run `swarmlet leave` on it, and join again without --witness"
+            f"tasks there: `swarmlet node update --witness false --availability active {name}`"
         )
+    return dataclasses.replace(node, spec=spec, witness=witness)

@@ -210,7 +210,7 @@ class Node:
     updated_at: float = 0.0
     issuer: str = ""  # digest of the root that signed its newest certificate
     settled_after: int = -1  # the version before the last change of its spec; -1: not known
-    #: It joined only to vote. Its availability is always drain, so it runs no tasks. This is not
+    #: It is there only to vote. Its availability is always drain, so it runs no tasks. This is not
     #: in the spec, since Docker's clients send a spec back without the fields they do not know.
     witness: bool = False
 

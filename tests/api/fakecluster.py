@@ -12,7 +12,7 @@ from typing import Any
 from swarmlet.cluster.session import HostView
 from swarmlet.cluster.state import Applied, ClusterState, Draft, apply
 from swarmlet.identity import CertificateAuthority
-from swarmlet.manager import autolock, kinds, secrets
+from swarmlet.manager import autolock, kinds, secrets, witnesses
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.bindings import abandon
 from swarmlet.manager.control import settle_gossip
@@ -314,13 +314,16 @@ class FakeCluster:
         draft = Draft(self.state)
         self.commit(draft, kinds.delete(self.state, draft, asked))
 
-    async def update_node(self, node: NodeId, spec: NodeSpec, *, version: int) -> Node:
+    async def update_node(
+        self, node: NodeId, spec: NodeSpec, *, version: int, witness: bool | None = None
+    ) -> Node:
         check_node(spec)
         row = self.state.nodes[node]
         if row.version != version:
             raise OutOfSequence("node", version, row.version)
         draft = Draft(self.state)
-        draft.put(dataclasses.replace(row, spec=spec, role=spec.role))
+        row = witnesses.updated(self.state, row, spec, witness)
+        draft.put(dataclasses.replace(row, role=spec.role))
         self.commit(draft)
         self.settle()
         return self.state.nodes[node]

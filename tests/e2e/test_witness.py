@@ -59,6 +59,9 @@ async def test_the_other_host_takes_over_when_the_leader_loses_power() -> None:
         assert not (await witness.run("swarmlet", "ps", "-aq")).stdout
         assert not (await witness.run("swarmlet", "image", "ls", "-q")).stdout
 
+        await h2.run("swarmlet", "node", "update", "--witness=false", "--availability=active", "h3")
+        await eventually(lambda: s.hosts_of("agent", on=h2), until=lambda on: "h3" in on)
+
 
 async def _raft_role(host: Host) -> str:
     return str(json.loads((await host.api("GET", "/swarmlet/raft")).body)["Role"])

@@ -60,3 +60,18 @@ async def test_it_stays_a_witness_whatever_spec_a_client_sends() -> None:
             wanted = dataclasses.replace(spec, availability=availability)
             with pytest.raises(BadRequest, match="n3 is a witness"):
                 await control.update_node(WITNESS, wanted, version=node.version)
+
+
+async def test_only_an_explicit_request_makes_or_ends_a_witness() -> None:
+    world = with_witness()
+    control, node = control_of(lead(world)), world.state.nodes[WITNESS]
+    active = NodeSpec(role=Role.MANAGER)
+    node = await control.update_node(WITNESS, active, version=node.version, witness=False)
+    assert (node.witness, node.spec) == (False, active)
+    worker = NodeSpec(role=Role.WORKER, availability=Availability.DRAIN)
+    for spec, refusal in (active, "runs no tasks"), (worker, "only a manager"):
+        with pytest.raises(BadRequest, match=refusal):
+            await control.update_node(WITNESS, spec, version=node.version, witness=True)
+    drained = dataclasses.replace(worker, role=Role.MANAGER)
+    node = await control.update_node(WITNESS, drained, version=node.version, witness=True)
+    assert node.witness

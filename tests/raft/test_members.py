@@ -218,6 +218,16 @@ async def test_a_removed_leader_stays_until_another_leads(autojump_clock: MockCl
         assert isinstance(await other.replica.propose(b"x", timeout=2), Committed)
 
 
+async def test_a_removed_leader_passes_over_a_last_resort(autojump_clock: MockClock) -> None:
+    async with cluster(3) as c:
+        leader = await c.leader()
+        rest = sorted((m for m in c.members if m is not leader), key=lambda m: m.server)
+        c.last_resorts.add(rest[1].server)  # of equal logs, the higher id would win
+        change = Change((ServerChange(ChangeKind.REMOVE, leader.server),))
+        await leader.replica.change_membership(change, timeout=2)
+        assert await c.leader(among=rest) is rest[0]
+
+
 async def test_several_servers_are_replaced_at_once_by_joint_consensus(
     autojump_clock: MockClock,
 ) -> None:

@@ -58,7 +58,9 @@ async def update_node(call: Call) -> None:
     if version < 0:
         raise ApiError(400, "version: the version of the node that you changed is missing")
     node = find_node(call.view.state, call.params["id"])
-    await call.control.update_node(node.id, spec, version=version)
+    query = call.request.query
+    witness = query.flag("witness") if query.text("witness") else None
+    await call.control.update_node(node.id, spec, version=version, witness=witness)
 
 
 async def remove_node(call: Call) -> None:
