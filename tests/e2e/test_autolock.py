@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 
 import pytest
@@ -80,7 +81,7 @@ async def test_a_swarm_that_began_locked_can_be_left_without_its_key() -> None:
         await host.stop_daemon()
         await host.start_daemon()
         await host.wait_ready()
-        assert "Role:           manager" in (await host.run("swarmlet", "info")).stdout
+        assert re.search("Role: +manager", (await host.run("swarmlet", "info")).stdout)
         refused = await host.run("docker", "node", "ls", check=False)
         assert "This manager has been locked since its start" in refused.stderr
         await host.run("swarmlet", "leave", "--force")
