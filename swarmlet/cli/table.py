@@ -279,7 +279,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
         },
     ),
     "volume": (
-        "Manage the volumes of this node: directories that outlive containers.",
+        "Manage volumes: directories that outlive containers. Managers reach those of any node.",
         {
             "create": ("volume:create", "Create a volume"),
             "ls": ("volume:ls", "List volumes"),

@@ -58,8 +58,13 @@ def test_table(name: str, here: LocalStatus, peer: Peer | None, expected: str) -
     assert [word(decide(right, here, peer)) for right in RIGHTS] == expected.split()
 
 
+def test_only_the_own_socket_of_a_manager_relays() -> None:
+    found = [word(decide(Right.RELAY, here, peer)) for _, here, peer, _ in TABLE]
+    assert found == ["serve", "serve", "503", *["403"] * 6]
+
+
 @pytest.mark.parametrize("state", sorted(set(LocalState) - {LocalState.ACTIVE}))
-@pytest.mark.parametrize("right", [Right.READ, Right.MANAGE])
+@pytest.mark.parametrize("right", [Right.READ, Right.MANAGE, Right.RELAY])
 def test_node_without_a_working_swarm_says_what_to_do(state: LocalState, right: Right) -> None:
     decision = decide(right, status(state=state), None)
     assert isinstance(decision, Refuse)
@@ -157,6 +162,13 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "POST /swarmlet/check/volumes",
         "POST /swarmlet/services/{id}/abandon-data",
         "POST /swarmlet/tokens",
+    ]
+    assert by_right[Right.RELAY] == [
+        "DELETE /swarmlet/nodes/{node}/volumes/{name}",
+        "GET /swarmlet/nodes/volumes",
+        "GET /swarmlet/nodes/{node}/volumes/{name}",
+        "GET /swarmlet/nodes/{node}/volumes/{name}/archive",
+        "PUT /swarmlet/nodes/{node}/volumes/{name}/archive",
     ]
     assert by_right[Right.BOTH] == [
         "DELETE /networks/{id...}",

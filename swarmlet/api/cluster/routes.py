@@ -9,6 +9,7 @@ from swarmlet.api.cluster import (
     imagetags,
     logs,
     nodes,
+    nodevolumes,
     recovery,
     secrets,
     services,
@@ -27,6 +28,7 @@ ROUTES: tuple[Route, ...] = (
     *nodes.ROUTES,
     *services.ROUTES,
     *volumes.BINDING_ROUTES,
+    *nodevolumes.ROUTES,
     *dryrun.ROUTES,
     *mountsources.ROUTES,  # only a swarm's leader asks for these
     *tasks.ROUTES,

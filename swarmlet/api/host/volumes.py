@@ -66,17 +66,20 @@ async def _all_volumes(node: LocalNode) -> dict[str, VolumeRecord]:
 
 
 async def list_volumes(call: Call) -> Answer:
-    filters = parse_filters(call.request.query, FILTERS)
+    rows = await find_volumes(call.node, parse_filters(call.request.query, FILTERS))
+    return await json_object_response({"Volumes": rows, "Warnings": None})
+
+
+async def find_volumes(node: LocalNode, filters: Filters) -> list[dict[str, Any]]:
     dangling = wants_true(filters, "dangling") if "dangling" in filters else None
-    found = await _all_volumes(call.node)
-    used = call.node.engine.volume_users.all()
+    found = await _all_volumes(node)
+    used = node.engine.volume_users.all()
     chosen = [
         record
         for record in with_pattern(filters, "name", list(found.values()), lambda one: (one.name,))
         if dangling is not (record.name in used) and _matches(record, filters)
     ]
-    rows = await in_turns(partial(write_volume, call.node), chosen)
-    return await json_object_response({"Volumes": rows, "Warnings": None})
+    return await in_turns(partial(write_volume, node), chosen)
 
 
 def _matches(record: VolumeRecord, filters: Filters) -> bool:
@@ -190,6 +193,7 @@ async def _refuse_stale_copy(node: LocalNode, name: str) -> None:
     where = f"service {rows[0]['Service']} has not started with a new one yet"
     if holders:
         where = f"service {rows[0]['Service']} has it on {', '.join(holders)}: back it up there"
+        where += f", or on a manager with --node {holders[0]}"
     if await trio.to_thread.run_sync(engine.volumes.find, name) is None:
         raise ApiError(404, f"no such volume on this node: {name}; {where}")
     what = "was abandoned" if is_abandoned else "is not the one in use"

@@ -11,6 +11,7 @@ it to the leader, or refuses it with what to do instead.
     READ      leader (or worker)    by the leader      by the leader, masked
     OWN       leader (or worker)    by the leader      by the leader
     MANAGE    leader, on managers   by the leader      refused
+    RELAY     answered on managers  refused            refused
 
 BOTH is of things that this node and the cluster have (networks): the handler answers for this
 node's to its own socket only, and asks again, with the right of the cluster's half, for the rest.
@@ -39,6 +40,7 @@ class Right(enum.Enum):
     OWN = "own"  # what a node tells the cluster of its own: tags of images that were pushed there,
     # containers that join a network. The handler decides for workers
     MANAGE = "manage"  # changes the cluster, or shows its secrets
+    RELAY = "relay"  # has this manager call other nodes, which answer by the right NODE
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,10 +71,10 @@ def decide(
     """Say what becomes of a call that needs *right*; *forwarded*: another node handed it on."""
     if right in (Right.PUBLIC, Right.BOTH):
         return Serve()
-    if right is Right.HOST:
-        if peer is None:
-            return Serve()
+    if right in (Right.HOST, Right.RELAY) and peer is not None:
         return Refuse(403, "this can be asked on the node itself only")
+    if right is Right.HOST:
+        return Serve()
     if right is Right.NODE:
         if peer is None or peer.role is Role.MANAGER:
             return Serve()
@@ -118,13 +120,15 @@ def _decide_for_client(right: Right, here: LocalStatus, *, forwarded: bool) -> D
             pass
     if here.is_leader:
         return Serve()
-    if right is Right.MANAGE and here.role is not Role.MANAGER:
+    if right in (Right.MANAGE, Right.RELAY) and here.role is not Role.MANAGER:
         return Refuse(
             503,
             "This node is not a swarm manager. Worker nodes can't be used to view or modify "
             f"cluster state. Run this on a manager: {managers_of(here)}."
             + (f" Note: {here.error}" if here.error else ""),
         )
+    if right is Right.RELAY:
+        return Serve()
     if forwarded:
         return Refuse(508, "this call was already forwarded once; see `swarmlet node ls`")
     return Forward()
