@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmlet.cli.app import App, Misuse, complain, emit
+from swarmlet.cli.app import App, Failure, Misuse, complain, emit
 from swarmlet.cli.common import (
     document_format_option,
     filter_option,
@@ -24,10 +24,11 @@ from swarmlet.cli.declare import (
 from swarmlet.cli.output import by_name, human_size, inspect_each, label_fields, show
 from swarmlet.docker.parsing import parse_pairs
 lazy from swarmlet.cli.archives import write_archive
+lazy from swarmlet.client.sync import Unreachable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
     from typing import IO, Any
 
 
@@ -243,7 +244,16 @@ def backup(
     """
     path = _archive_path(app, node, name)
     query = {"pause": pause or None, "stale": allow_stale or None}
-    write_archive(output, lambda: app.client.stream("GET", path, query=query))
+    write_archive(output, lambda: _whole(app.client.stream("GET", path, query=query), node))
+
+
+def _whole(pieces: Iterator[bytes], node: str | None) -> Iterator[bytes]:
+    """Yield the *pieces* of a backup. Raises Failure if they break off."""
+    try:
+        yield from pieces
+    except Unreachable:
+        where = f"`swarmlet node ls` and the daemon's log on {node}" if node else "the daemon's log"
+        raise Failure(f"the backup broke off before its end; see {where}, and try again") from None
 
 
 @command()

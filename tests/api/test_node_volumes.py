@@ -255,10 +255,24 @@ async def test_an_upload_that_breaks_off_leaves_no_volume(api: Api) -> None:
     await eventually(lambda: not names_on(api, H3))
 
 
-async def test_a_refused_restore_advises_to_remove_the_right_volume(api: Api) -> None:
+async def test_a_restore_is_refused_before_its_upload_ends(api: Api) -> None:
     add(api, H3, "data")
-    reply = await api.call("PUT", f"{path_of('h3')}/archive", body=archive_of(10))
-    assert (reply.status, "`swarmlet volume rm --node h3`" in reply.message) == (409, True)
+    upstream, pieces = Upstream(api.connect()), [archive_of(10)[:512]]
+
+    async def endless() -> bytes:
+        if not pieces:
+            await trio.sleep_forever()
+        return pieces.pop()
+
+    async def send() -> None:
+        await upstream.request("PUT", f"{path_of('h3')}/archive", body=Body(endless))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(send)
+        with trio.fail_after(30):
+            assert (await upstream.receive_head()).status == 409
+        assert b"`swarmlet volume rm --node h3`" in await upstream.receive()
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_backup_that_breaks_off_does_not_end_as_a_whole_one(api: Api) -> None:

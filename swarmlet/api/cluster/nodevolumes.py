@@ -88,6 +88,7 @@ async def list_all(call: Call) -> Answer:
         elif id_ not in survey.volumes:
             absence = volumelist.UNREACHABLE
             reason = survey.reasons.get(id_, "timed out")
+            reason = reason.removeprefix(f"node {name} cannot be reached: ")
             warnings.append(f"node {name} did not answer ({reason}); {only_known}")
         elif id_ in survey.unmeasured:
             warnings.append(f"node {name} did not tell the sizes of its volumes in time")

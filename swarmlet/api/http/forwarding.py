@@ -7,6 +7,7 @@ cannot be reached the client sees why, and whether the change that it asked for 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -18,6 +19,7 @@ from swarmlet.http.exchange import (
     WHOLE_BYTES_MAX,
     Answer,
     ApiError,
+    Body,
     Headers,
     RawStream,
     Request,
@@ -41,7 +43,7 @@ from swarmlet.manager.errors import ControlError, Unavailable, Unclear
 from swarmlet.model import NodeId, Role
 from swarmlet.streams.splice import splice
 from swarmlet.util.numerals import is_number
-from swarmlet.util.waiting import Stopped, run_unless, wait_any
+from swarmlet.util.waiting import Stopped, leaf_of, run_unless, wait_any
 
 #: How long a leader is waited for where no majority is known to elect one, and
 #: the pause between two tries.
@@ -210,15 +212,44 @@ async def _ask(
     )
     try:
         with trio.fail_after(time_limit) as scope:
+            body = request.body.renewing(scope, time_limit)
+            if request.method == "PUT":
+                return await _upload(upstream, target, headers, body)
             return await upstream.request(
-                request.method,
-                target,
-                headers=headers,
-                body=request.body.renewing(scope, time_limit),
-                upgrade=request.wants_upgrade,
+                request.method, target, headers=headers, body=body, upgrade=request.wants_upgrade
             )
     except (Broken, trio.TooSlowError) as exc:
         raise _AnswerLost(exc) from exc
+
+
+async def _upload(upstream: Upstream, target: str, headers: Headers, body: Body) -> Head:
+    """PUT *body*, and stop as soon as the other node refuses it. Raises Broken.
+
+    That node does not read a long archive to its end. It closes the connection, and a refusal that
+    was not read by then is lost.
+    """
+
+    async def send() -> None:
+        with suppress(Broken):  # the answer, or its absence, says why
+            await upstream.send_request(
+                "PUT",
+                target,
+                headers=headers,
+                body=body,
+                upgrade=False,
+                host="swarmlet",
+                length=None,
+            )
+
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send)
+            head = await upstream.receive_head()
+            if head.status >= 400:
+                nursery.cancel_scope.cancel()
+    except ExceptionGroup as group:
+        raise leaf_of(group) from None
+    return head
 
 
 async def _relay(head: Head, upstream: Upstream, whom: str) -> Answer:
