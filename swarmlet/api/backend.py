@@ -16,7 +16,9 @@ import trio
 
 from swarmlet.api.raftstate import Recovery
 from swarmlet.cluster.session import NodeView
+from swarmlet.cluster.state import Draft
 from swarmlet.images.reference import is_digest
+from swarmlet.manager.volumemoves import Move
 from swarmlet.model import (
     AUTOMATIC,
     Availability,
@@ -409,6 +411,8 @@ class Control(Protocol):
         *if_changed*: with the template that it has, only the login is taken.
         """
         ...
+
+    async def move_volume(self, step: Callable[[View, Draft, Move], None], move: Move) -> None: ...
 
     async def abandon_data(self, service: ServiceId, slot: int | None) -> None:
         """Let the replica in *slot*, or all that wait for their volumes, start without them."""

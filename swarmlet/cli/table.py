@@ -286,6 +286,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "inspect": ("volume:inspect", "Show details of volumes"),
             "backup": ("volume:backup", "Save the files of a volume to a tar archive"),
             "restore": ("volume:restore", "Create a volume from such an archive"),
+            "move": ("volume_move:move", "Move a volume and its replicas to another node"),
             "rm": ("volume:rm", "Remove volumes"),
             "prune": (f"{_PRUNE}:prune_volumes", "Remove unused volumes"),
         },

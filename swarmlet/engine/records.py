@@ -546,6 +546,7 @@ class VolumeRecord:
     labels: Mapping[str, str] = frozendict()
     options: Mapping[str, str] = frozendict()
     anonymous: bool = False
+    move_mark: str = ""  # names the `volume move` that brought it, and what it is a copy of
 
 
 @dataclass(frozen=True, slots=True)

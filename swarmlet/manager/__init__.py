@@ -49,6 +49,7 @@ The map
                       networks, imagepins, autolock, lookup
     orchestration     orchestrator slots jobs updater updateorder losthosts reaper autoscaling
     scheduling        scheduler filters ranking constraints bindings stickynodes imageplatforms
+                      volumemoves
     allocation        allocator addresses ports subnets hostconflicts encryption
     dispatch          dispatcher sessions assignments assignmentitems assignmentdiffs nodetasks
                       draining imagecopies logretention

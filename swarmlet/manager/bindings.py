@@ -17,7 +17,7 @@ from dataclasses import replace
 from functools import cached_property
 
 from swarmlet.cluster.state import Draft, by_service
-from swarmlet.manager import levels
+from swarmlet.manager import levels, volumemoves
 from swarmlet.manager.constraints import first_unmet, may_keep
 from swarmlet.manager.decisions import Attempt, Decisions, Forget, Steps, Store, paced
 from swarmlet.manager.errors import BadRequest
@@ -97,6 +97,13 @@ class Bindings:
                 if stale := names - self._in_use_on[node]:
                     found[node] = tuple(sorted(stale))
         return found
+
+    def why_held(self, binding: Binding) -> str:
+        """Say why no task may start on the volumes of *binding* now; "" if one may."""
+        for row in self._moving:
+            if row.node == binding.node and not set(row.volumes).isdisjoint(binding.volumes):
+                return f"being moved; {volumemoves.advice(self._state, row)}"
+        return ""
 
     def note_placed(self, service: ServiceId, node: NodeId) -> None:
         """Have later tasks of the same pass follow this one to the volumes that they share."""
@@ -189,6 +196,10 @@ class Bindings:
         """One wanted task for each service and node."""
         tasks = (task for task in self._state.tasks.values() if task.node and is_wanted(task))
         return by_service({(task.service, task.node): task for task in tasks}.values())
+
+    @cached_property
+    def _moving(self) -> list[Binding]:
+        return [row for row in self._state.bindings.values() if row.move_id]
 
     @cached_property
     def _with_abandoned(self) -> list[Binding]:
@@ -334,6 +345,7 @@ def abandon(view: View, draft: Draft, service: Service, slot: int | None) -> lis
         stored = state.bindings.get(binding.id)
         abandoned = tuple(sorted(stale.union([binding.node], stored.abandoned if stored else ())))
         free = replace(binding, service_id=service.id, node=NodeId(""), hostname="")
+        free = replace(free, move_id="", moving_to=NodeId(""), is_unreported=False)
         draft.put(replace(free, abandoned=abandoned, updated_at=view.now))
         for task in wanted:  # also one without a node: its successor has the current version
             draft.put(replace(task, desired=Desired.SHUTDOWN, updated_at=view.now))
@@ -384,7 +396,7 @@ def record(view: View, attempt: Attempt, task_index: TaskIndex | None = None) ->
         row = stored and _after_reports(view, stored, dict(reported), tasks)
         if service is not None and service.spec.offline is OfflinePolicy.MOVE:
             row = None
-        elif service is not None:
+        elif service is not None and not (row and row.node and row.move_id):
             row = _with_new_copy(view, service, row, reported, tasks) or row
         if row is None and stored is not None:
             decisions.append(Forget(stored))
@@ -429,6 +441,10 @@ def _after_reports(
 ) -> Binding | None:
     """Return *row* without the nodes whose volumes were removed; None if that leaves nothing."""
     nodes = view.state.nodes
+    if row.is_unreported and (copy := copies.get(row.node)):
+        # A report of an earlier stay on that node does not count: it is about to be withdrawn.
+        is_running = any(task.id == copy.task and is_wanted(task) for task in tasks)
+        row = replace(row, is_unreported=not is_running)
     if row.node in copies and not row.abandoned:
         return row
     # A node that has left and joined again has another id, and still its volumes.
@@ -440,7 +456,8 @@ def _after_reports(
         is_used = any(task.node == node and task.outcome is None for task in tasks)
         return NodeId("") if is_gone and not is_used else node
 
-    node, abandoned = holder(row.node), tuple(filter(None, map(holder, row.abandoned)))
+    node = row.node if row.is_unreported else holder(row.node)
+    abandoned = tuple(filter(None, map(holder, row.abandoned)))
     if not (node or abandoned):
         return None
     hostname = name_of(nodes[node]) if node in nodes else node and row.hostname

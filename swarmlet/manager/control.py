@@ -70,6 +70,7 @@ from swarmlet.manager.imagepins import (
 from swarmlet.manager.leadership import Leadership, new_gossip_key
 from swarmlet.manager.lookup import check_version, cluster_of, find_row, refuse_taken_name
 from swarmlet.manager.view import View
+from swarmlet.manager.volumemoves import Move
 from swarmlet.manager.writer import Unchanged, Writer
 from swarmlet.model import (
     Binding,
@@ -286,6 +287,15 @@ class Control:
         await self._remove(write)
         self.warnings += bindings.abandon_notices(self.view, freed)
         logger.warning("data abandoned replicas=%s", ",".join(binding.id for binding in freed))
+
+    async def move_volume(self, step: Callable[[View, Draft, Move], None], move: Move) -> None:
+        """Write one *step* of volumemoves.py."""
+
+        def write(state: ClusterState, draft: Draft) -> str:
+            step(dataclasses.replace(self.view, state=state), draft, move)
+            return move.id
+
+        await self._remove(write)
 
     async def remove_service(self, service: ServiceId) -> None:
         def write(state: ClusterState, draft: Draft) -> Service:

@@ -419,6 +419,8 @@ class _Placer:
             return None
         if load is None:
             return waiting_text(binding, "")
+        if held := self.bindings.why_held(binding):
+            return waiting_text(binding, held)
         if reason := why_unfit(self._view, load.node, version.needs):
             return waiting_text(binding, reason)
         if reason := why_full(load, version):

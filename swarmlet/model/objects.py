@@ -546,6 +546,11 @@ class Binding:
     has_anonymous: bool = False  # some of *volumes* have no name in the spec
     #: Nodes that still have a copy that was given up. No replica is newly placed on such a copy.
     abandoned: tuple[NodeId, ...] = ()
+    #: While these are set, `volume move` copies the volume, and no task is placed on it.
+    move_id: str = ""
+    moving_to: NodeId = NodeId("")
+    #: The volume was moved to *node*, which reports the replica only after it has run there.
+    is_unreported: bool = False
 
 
 def binding_id(service: str, slot: int) -> str:

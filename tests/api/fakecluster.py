@@ -20,6 +20,7 @@ from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
 from swarmlet.manager.levels import OLDEST
 from swarmlet.manager.networks import unlist_ingress
 from swarmlet.manager.view import View
+from swarmlet.manager.volumemoves import Move
 from swarmlet.model import (
     Cluster,
     ClusterId,
@@ -260,6 +261,11 @@ class FakeCluster:
         self.commit(draft)
         self.settle()
         return self.state.services[service]
+
+    async def move_volume(self, step: Callable[[View, Draft, Move], None], move: Move) -> None:
+        draft = Draft(self.state)
+        step(self.view, draft, move)
+        self.commit(draft)
 
     async def abandon_data(self, service: ServiceId, slot: int | None) -> None:
         draft = Draft(self.state)

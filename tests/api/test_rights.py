@@ -162,12 +162,16 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "POST /swarmlet/check/volumes",
         "POST /swarmlet/services/{id}/abandon-data",
         "POST /swarmlet/tokens",
+        "POST /swarmlet/volume-moves/{step}",
     ]
     assert by_right[Right.RELAY] == [
         "DELETE /swarmlet/nodes/{node}/volumes/{name}",
         "GET /swarmlet/nodes/volumes",
         "GET /swarmlet/nodes/{node}/volumes/{name}",
         "GET /swarmlet/nodes/{node}/volumes/{name}/archive",
+        "GET /swarmlet/nodes/{node}/volumes/{name}/contents",
+        "POST /swarmlet/nodes/{node}/volumes",
+        "POST /swarmlet/nodes/{node}/volumes/{name}/adopt",
         "PUT /swarmlet/nodes/{node}/volumes/{name}/archive",
     ]
     assert by_right[Right.BOTH] == [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import struct
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,8 @@ from tests.lab import Completed, eventually
 pytestmark = pytest.mark.level5
 
 FORMAT = "{{.Name}}|{{.Node}}|{{.Size}}|{{.InUse}}|{{.Services}}|{{.Status}}"
+#: In the kernel's format: the owner, user 70, the group, the mask and others.
+ACL = struct.pack("<I" + "HHi" * 5, 2, 1, 7, -1, 2, 5, 70, 4, 5, -1, 16, 5, -1, 32, 0, -1)
 
 
 async def test_a_manager_reaches_the_volumes_of_every_node() -> None:
@@ -78,3 +81,96 @@ async def test_a_manager_reaches_the_volumes_of_every_node() -> None:
         lost = await volume("backup", "--node", "h2", "orders", "-o", f"{folder}/x", check=False)
         assert "node h2 is down" in lost.stderr
         assert sorted(path.name for path in folder.iterdir()) == ["go", "orders.tar"]
+
+
+async def test_a_volume_moves_with_its_service_and_loses_nothing() -> None:
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+        old, new = (host.state_dir / "volumes/orders/_data" for host in (h2, h1))
+
+        async def swarmlet(*words: str, check: bool = True) -> Completed:
+            return await h1.run("swarmlet", *words, check=check)
+
+        async def status() -> str:
+            return (await swarmlet("service", "ls", "--format", "{{.Replicas}} {{.Status}}")).stdout
+
+        # Each row is confirmed outside the volume after it was written.
+        outside = Path(s.lab.folder) / "confirmed"
+        outside.mkdir()
+        write = "echo $HOSTNAME >> /data/rows; echo $HOSTNAME >> /out/rows; sleep 0.05"
+        loop = f'trap stop=1 TERM; while [ -z "$stop" ]; do {write}; done'
+        await swarmlet("node", "update", "--availability", "pause", "h1")
+        await h2.run("swarmlet", "volume", "create", "--label", "site=north", "orders")
+        await s.create(
+            "db",
+            *("--mount", "source=orders,target=/data"),
+            *("--mount", f"type=bind,source={outside},target=/out"),
+            command=("sh", "-c", loop),
+        )
+        (old / "big").write_bytes(big := os.urandom(20_000_000))
+        os.setxattr(old / "big", "user.kind", b"table")
+        os.link(old / "big", old / "hard")
+        (old / "soft").symlink_to("big")
+        for path in (old, old / "big"):
+            os.chown(path, 70, 71)
+            path.chmod(0o2750)
+        os.setxattr(old, "system.posix_acl_default", ACL)
+
+        async def refusal(name: str = "orders") -> str:
+            return (await swarmlet("volume", "move", name, "h1", check=False)).stderr
+
+        assert "availability pause" in await refusal()
+        await swarmlet("node", "update", "--availability", "active", "h1")
+        await swarmlet("volume", "create", "orders")
+        assert "has a volume orders already" in await refusal()
+        await swarmlet("volume", "rm", "orders")
+        await h2.run(
+            "swarmlet", "volume", "create", "-o", "type=tmpfs", "-o", "device=tmpfs", "ram"
+        )
+        assert "has a type or a device" in await refusal("ram")
+        await h2.run("swarmlet", "volume", "rm", "ram")
+        await h2.run("swarmlet", "create", "--name", "own", "-v", "orders:/x", "busybox", "true")
+        assert "containers outside services" in await refusal()
+        await h2.run("swarmlet", "rm", "own")
+
+        # The command is killed when the service has stopped and the copy begins.
+        async def interrupt() -> None:
+            fifo = f"{outside}/said"
+            await h1.run(
+                "sh",
+                "-c",
+                f"rm -f {fifo}; mkfifo {fifo}; swarmlet volume move orders h1 2>{fifo} & "
+                f"{{ grep -q copying; kill -9 $!; }} <{fifo}; wait",
+            )
+            said = await eventually(status, until=lambda text: "being moved" in text)
+            assert "0/1" in said
+            assert "swarmlet volume move orders h1" in said
+
+        await interrupt()
+        await swarmlet("volume", "move", "--cancel", "orders", "h1")
+        await eventually(status, until=lambda text: text.strip() == "1/1")
+        assert not new.exists()
+
+        await interrupt()
+        moved = await swarmlet("volume", "move", "orders", "h1")
+        assert not old.exists(), moved.stderr
+        await eventually(status, until=lambda text: text.strip() == "1/1")
+        await eventually(lambda: len(set((new / "rows").read_text().split())) == 3)
+        confirmed = (outside / "rows").read_text()
+        assert (new / "rows").read_text().startswith(confirmed)
+        assert (new / "soft").read_bytes() == big
+        assert (new / "soft").is_symlink()
+        assert os.getxattr(new, "system.posix_acl_default") == ACL
+        assert (new / "hard").samefile(new / "big")
+        assert os.getxattr(new / "big", "user.kind") == b"table"
+        for found in (new.stat(), (new / "big").stat()):
+            assert (found.st_uid, found.st_gid, found.st_mode & 0o7777) == (70, 71, 0o2750)
+        listed = await swarmlet("volume", "ls", "--all-nodes", "--format", "{{.Node}} {{.Labels}}")
+        assert listed.stdout == "h1 site=north\n"
+
+        # And back at once, to a worker that may still remember the replica.
+        await swarmlet("volume", "move", "orders", "h2")
+        await eventually(lambda: len(set((old / "rows").read_text().split())) == 4)
+        confirmed = (outside / "rows").read_text()
+        assert (old / "rows").read_text().startswith(confirmed)
+        assert not new.exists()

@@ -1,7 +1,7 @@
 """A manager's way to the volumes of other nodes: `volume ls --all-nodes` and `volume ... --node`.
 
-The manager that is asked calls the nodes itself, so nothing is stored and no leader is needed. It
-uses only calls that nodes of the last release answer too. These paths are apart from Docker's, so
+The manager that is asked calls the nodes itself, so nothing is stored and no leader is needed. Only
+`volume move` needs calls that the last release lacks. These paths are apart from Docker's, so
 that a daemon which does not know them refuses, and never takes its own volume of the same name.
 """
 
@@ -187,7 +187,7 @@ def _on_node(handler: Handler, path: str) -> Handler:
         if handler is local.send_volume:
             _refuse_inconsistent_backup(call, node)
         _, separator, query = call.request.target.partition("?")
-        target = path.format(quote(call.params["name"], safe="")) + separator + query
+        target = path.format(quote(call.params.get("name", ""), safe="")) + separator + query
         try:
             answer = await forward(call.request, call.node, to=node.id, target=target)
         except Unavailable as exc:
@@ -220,6 +220,7 @@ def _refusal_of(node: str, answer: Response) -> str:
 
 
 _VOLUME, _ARCHIVE = "/volumes/{}", "/swarmlet/volumes/{}/archive"
+_CONTENTS, _ADOPT = "/swarmlet/volumes/{}/contents", "/swarmlet/volumes/{}/adopt"
 _PATH = "/swarmlet/nodes/{node}/volumes/{name}"
 
 ROUTES = (
@@ -228,4 +229,12 @@ ROUTES = (
     Route("DELETE", _PATH, _on_node(local.remove_volume, _VOLUME), Right.RELAY),
     Route("GET", f"{_PATH}/archive", _on_node(local.send_volume, _ARCHIVE), Right.RELAY),
     Route("PUT", f"{_PATH}/archive", _on_node(local.receive_volume, _ARCHIVE), Right.RELAY),
+    Route("GET", f"{_PATH}/contents", _on_node(local.describe_contents, _CONTENTS), Right.RELAY),
+    Route("POST", f"{_PATH}/adopt", _on_node(local.adopt_copy, _ADOPT), Right.RELAY),
+    Route(
+        "POST",
+        "/swarmlet/nodes/{node}/volumes",
+        _on_node(local.create_volume, "/volumes/create"),
+        Right.RELAY,
+    ),
 )

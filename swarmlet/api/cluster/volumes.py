@@ -14,10 +14,11 @@ from swarmlet.api.cluster.lookup import find_service
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
-from swarmlet.http.exchange import Answer, json_list_response, json_response
+from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
+from swarmlet.manager import volumemoves
 from swarmlet.manager.bindings import Bindings, bound_replicas
 from swarmlet.manager.view import View
-from swarmlet.model import Binding, MountType, Service, Task
+from swarmlet.model import Binding, MountType, NodeId, Service, Task
 
 _ACTION = re.compile(r"\{\{(.*?)\}\}", re.DOTALL)
 
@@ -71,6 +72,37 @@ async def abandon_data(call: Call) -> Sequence[str]:
     return control.warnings
 
 
+_MOVE_STEPS = {
+    "begin": volumemoves.begin,
+    "commit": volumemoves.commit,
+    "cancel": volumemoves.cancel,
+}
+
+
+async def move_volume(call: Call) -> Answer:
+    """Take one step of `volume move`, and say how the move stands. `look` and `check` only read."""
+    query, step, control = call.request.query, call.params["step"], call.control
+    source, target = NodeId(query.text("source")), NodeId(query.text("target"))
+    move = volumemoves.Move(query.text("volume"), source, target, query.text("id"))
+    if not (source and target and move.volume) or (step == "begin" and not move.id):
+        raise ApiError(400, "a move needs a volume, a source and a target, and an id to begin")
+    if step in _MOVE_STEPS:
+        await control.move_volume(_MOVE_STEPS[step], move)
+    elif step == "check":
+        volumemoves.check(control.view, move)
+    elif step != "look":
+        raise ApiError(404, f"a move has no step {step!r}")
+    state = control.view.state
+    rows = volumemoves.bindings_of(state, move)
+    return json_response(
+        {
+            "ID": next((row.move_id for row in rows if row.moving_to == target), ""),
+            "Replicas": sorted(row.id for row in rows),
+            "Stopped": volumemoves.is_stopped(state, move),
+        }
+    )
+
+
 def write_bindings(
     view: View, bindings: Bindings, service: Service, tasks: Iterable[Task]
 ) -> list[dict[str, Any]]:
@@ -90,6 +122,7 @@ def _write(binding: Binding) -> dict[str, Any]:
 
 BINDING_ROUTES = (
     Route("GET", "/swarmlet/bindings", list_bindings, Right.READ),
+    Route("POST", "/swarmlet/volume-moves/{step}", move_volume, Right.MANAGE),
     Route(
         "POST",
         "/swarmlet/services/{id}/abandon-data",

@@ -45,9 +45,11 @@ from swarmlet.http.exchange import (
 )
 from swarmlet.runtime.diskusage import measure_trees
 from swarmlet.util.unusable import BadVolume
+from swarmlet.util.waiting import run_long
 lazy from swarmlet.api.http.forwarding import look_at_leader
 lazy from swarmlet.engine.files import archives
-lazy from swarmlet.engine.volumes.backup import send_backup
+lazy from swarmlet.engine.volumes.backup import send_backup, writers_of
+lazy from swarmlet.engine.volumes.fingerprint import survey
 
 FILTERS = ("dangling", "driver", "label", "name")
 #: The label by which Docker marks a volume that nobody has named.
@@ -234,6 +236,48 @@ async def _receive_volume(call: Call) -> Response:
     return Response(201)
 
 
+async def describe_contents(call: Call) -> Answer:
+    """Tell `volume move` whether the volume is in use, and whether it has changed."""
+    record, engine = await _find(call), call.node.engine
+    name, data = record.name, engine.volumes.data(record.name)
+    if record.options.keys() & {"type", "device"}:
+        raise ApiError(409, f"volume {name} has a type or a device, so `volume move` refuses it")
+
+    def is_in_use() -> bool:
+        return bool(engine.volume_users.keepers(name) or writers_of(call.node.supervisor, data))
+
+    was_in_use = is_in_use()
+    try:
+        contents = await run_long(partial(survey, data))
+    except OSError as exc:
+        raise ApiError(500, f"volume {name} cannot be read: {exc.strerror}") from exc
+    return json_response(
+        {
+            "Containers": [id_ for id_ in engine.volume_users.of(name) if id_ in engine.containers],
+            "InUse": was_in_use or is_in_use(),
+            "Fingerprint": contents.fingerprint,
+            "Size": contents.size,
+            "Devices": contents.devices,
+            "Mark": record.move_mark,
+        }
+    )
+
+
+async def adopt_copy(call: Call) -> Answer:
+    """Give the whole copy that `volume move` has made the name of its volume."""
+    name, query, engine = call.params["name"], call.request.query, call.node.engine
+    copy = query.text("copy")
+    async with engine.volumes.turn(copy):
+        if engine.volume_users.of(copy) or engine.volumes.users(copy):
+            raise ApiError(409, f"volume {copy} is in use")
+        try:
+            await trio.to_thread.run_sync(engine.volumes.adopt, copy, name, query.text("mark"))
+        except BadVolume as exc:
+            raise ApiError(409, str(exc)) from exc
+    engine.publish("volume", "create", name, {"driver": DRIVER})
+    return Response(204)
+
+
 async def _find(call: Call) -> VolumeRecord:
     name = call.params["name"]
     record = await trio.to_thread.run_sync(call.node.engine.volumes.find, name)
@@ -307,4 +351,6 @@ ROUTES = (
     Route("DELETE", "/volumes/{name}", remove_volume, Right.NODE),
     Route("GET", "/swarmlet/volumes/{name}/archive", send_volume, Right.NODE),
     Route("PUT", "/swarmlet/volumes/{name}/archive", receive_volume, Right.NODE),
+    Route("GET", "/swarmlet/volumes/{name}/contents", describe_contents, Right.NODE),
+    Route("POST", "/swarmlet/volumes/{name}/adopt", adopt_copy, Right.NODE),
 )

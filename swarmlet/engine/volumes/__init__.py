@@ -7,4 +7,5 @@ mounts.py        mounts a volume's file system for its first user, with filesyst
 fileservers.py   keeps a file server that hangs from holding up the daemon
 anonymous.py     the anonymous volumes of tasks
 backup.py        `volume backup` and `volume restore`
+fingerprint.py   tells `volume move` whether a volume has changed
 """

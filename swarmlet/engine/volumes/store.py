@@ -175,6 +175,17 @@ class Volumes:
                 self._move(new, f"{new}.{int(time.time())}")
             self._move(old, new)
 
+    def adopt(self, copy: str, name: str, mark: str) -> None:
+        """Rename the volume *copy*, and store *mark* with it. Raises BadVolume, OSError."""
+        check_name(name)
+        with self._making:
+            if not self._has(copy) or copy in self._condemned:
+                raise BadVolume(f"the copy {copy} was removed meanwhile")
+            if self._has(name):
+                raise BadVolume(f"volume {name} is on this node already")
+            write_record(self.folder / copy / RECORD, replace(self._read(copy), move_mark=mark))
+            self._move(copy, name)
+
     def _move(self, old: str, new: str) -> None:
         write_record(self.folder / old / RECORD, replace(self._read(old), name=new))
         (self.folder / old).rename(self.folder / new)
@@ -302,7 +313,8 @@ class Volumes:
             record = None
         if record is not None:
             # Each client that lists volumes holds them until it has read its answer.
-            return replace(record, labels=shared_labels(record.labels))
+            # A power cut in the middle of a rename leaves the new name in the record.
+            return replace(record, name=name, labels=shared_labels(record.labels))
         return VolumeRecord(name=name, created_at=place.stat().st_mtime)
 
 

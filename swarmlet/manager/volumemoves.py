@@ -1,0 +1,160 @@
+"""The leader's part of `volume move`: it stops a volume's replicas, and binds them to its new node.
+
+Pure. `begin` marks the bindings, and no task is placed on the volume while they are marked. The
+source stays authoritative until `commit` binds all of them to the target in one change. `cancel`
+removes the marks instead. A move has an id, so that a command which was overtaken by a
+cancellation cannot commit a copy that is stale. cli/volume_move.py copies the data in between.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from swarmlet.cluster.state import ClusterState, Draft
+from swarmlet.manager import levels
+from swarmlet.manager.constraints import first_unmet
+from swarmlet.manager.errors import BadRequest
+from swarmlet.manager.filters import why_away
+from swarmlet.manager.hostconflicts import name_of
+from swarmlet.manager.view import View, is_wanted
+from swarmlet.model import Binding, Desired, Node, NodeId, Task
+from swarmlet.model.localvolumes import local_volumes
+from swarmlet.util.records import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    volume: str
+    source: NodeId
+    target: NodeId
+    id: str = ""
+
+
+def bindings_of(state: ClusterState, move: Move) -> list[Binding]:
+    """Return the bindings that follow the volume, also those of removed services."""
+    rows = state.bindings.values()
+    return [row for row in rows if row.node == move.source and move.volume in row.volumes]
+
+
+def _tasks_of(state: ClusterState, move: Move) -> list[Task]:
+    """The tasks of those replicas that have not ended."""
+    slots = {(row.service, row.slot) for row in bindings_of(state, move)}
+    return [
+        task
+        for task in state.tasks.values()
+        if task.outcome is None and (service := state.services.get(task.service))
+        if (service.spec.name, task.slot) in slots
+    ]
+
+
+def is_stopped(state: ClusterState, move: Move) -> bool:
+    return all(task.node != move.source for task in _tasks_of(state, move))
+
+
+def check(view: View, move: Move) -> None:
+    """Raise BadRequest if the volume cannot be moved now."""
+    state, rows = view.state, bindings_of(view.state, move)
+    levels.require(state, levels.SAFE_DEFAULTS, "moves of volumes")
+    source, target = _node(state, move.source), _node(state, move.target)
+    if source.id == target.id:
+        raise BadRequest(f"volume {move.volume} is on node {name_of(target)} already")
+    if reason := why_away(view, target):
+        raise BadRequest(f"node {name_of(target)} cannot take the volume ({reason})")
+    for row in state.bindings.values():
+        if not rows and move.source in row.abandoned and move.volume in row.volumes:
+            raise BadRequest(f"the copy on node {name_of(source)} was abandoned by {row.id}")
+    for row in rows:
+        _check_replica(state, move, row, target)
+    slots = {(row.service, row.slot) for row in rows}
+    for task in filter(is_wanted, state.tasks.values()):
+        service = state.services.get(task.service)
+        if service is None or task.node != move.source:
+            continue
+        name, follows = service.spec.name, (service.spec.name, task.slot) in slots
+        if follows and service.spec.is_job:
+            raise BadRequest(f"job {name} uses volume {move.volume}: wait until it has ended")
+        if not follows and any(one.source == move.volume for one in local_volumes(service.spec)):
+            raise BadRequest(
+                f"service {name} uses volume {move.volume} but is not bound to it, so it would not "
+                "follow: it is global, only reads, has `--offline move`, or is still starting"
+            )
+
+
+def _node(state: ClusterState, id_: NodeId) -> Node:
+    if (node := state.nodes.get(id_)) is None:
+        raise BadRequest(f"node {id_} is not in the swarm")
+    if node.facts.schema < levels.SAFE_DEFAULTS:
+        raise BadRequest(f"node {name_of(node)} runs an older release: upgrade it first")
+    return node
+
+
+def _check_replica(state: ClusterState, move: Move, row: Binding, target: Node) -> None:
+    if row.move_id and row.moving_to != move.target:
+        raise BadRequest(f"{row.id} waits for another move: {advice(state, row)}")
+    service = next((one for one in state.services.values() if one.spec.name == row.service), None)
+    mounted = [one.source for one in local_volumes(service.spec)] if service else []
+    names = {*row.volumes, *(name for name in mounted if name and "{{" not in name)}
+    if others := sorted(names - {move.volume}):
+        raise BadRequest(
+            f"{row.id} also has {', '.join(others)} on that node; a replica with several volumes "
+            "cannot be moved"
+        )
+    if service and (unmet := first_unmet(service.spec.task.placement, target)):
+        raise BadRequest(
+            f"node {name_of(target)} does not meet the constraint {unmet} of service "
+            f"{row.service}: change that first"
+        )
+
+
+def advice(state: ClusterState, row: Binding) -> str:
+    """Say how to go on with the move that has marked *row*."""
+    node = state.nodes.get(row.moving_to)
+    command = f"swarmlet volume move {row.volumes[0]} {name_of(node) if node else row.moving_to}"
+    return f"if `{command}` no longer runs, repeat it, or add --cancel"
+
+
+def begin(view: View, draft: Draft, move: Move) -> None:
+    """Stop the replicas. A move that has begun already keeps its id. Raises BadRequest."""
+    check(view, move)
+    rows = bindings_of(view.state, move)
+    id_ = next((row.move_id for row in rows if row.move_id), move.id)
+    for row in rows:
+        draft.put(replace(row, move_id=id_, moving_to=move.target, updated_at=view.now))
+    # Also those without a node: the scheduler may be placing them at this moment.
+    for task in filter(is_wanted, _tasks_of(view.state, move)):
+        draft.put(replace(task, desired=Desired.SHUTDOWN, updated_at=view.now))
+
+
+def commit(view: View, draft: Draft, move: Move) -> None:
+    """Bind the replicas to the target, which has the whole volume. Raises BadRequest.
+
+    The id is empty for a volume that had no replicas when its copy began.
+    """
+    rows = bindings_of(view.state, move)
+    if {row.move_id or None for row in rows} != ({move.id} if move.id else set()):
+        raise BadRequest("the move was cancelled, or the volume's replicas have changed meanwhile")
+    check(view, move)
+    if not is_stopped(view.state, move):
+        raise BadRequest(f"a task that uses volume {move.volume} has not stopped")
+    for row in rows:
+        moved = replace(
+            _unmarked(view, row),
+            node=move.target,
+            hostname=name_of(view.state.nodes[move.target]),
+            abandoned=tuple(sorted({*row.abandoned, move.source} - {move.target})),
+            is_unreported=True,
+        )
+        draft.put(moved)
+
+
+def cancel(view: View, draft: Draft, move: Move) -> None:
+    """Let the replicas start on the source again. Raises BadRequest if it is too late for that."""
+    rows = [row for row in bindings_of(view.state, move) if move.id and row.move_id == move.id]
+    if not rows:
+        raise BadRequest(f"no replica waits for that move of volume {move.volume}")
+    for row in rows:
+        draft.put(_unmarked(view, row))
+
+
+def _unmarked(view: View, row: Binding) -> Binding:
+    return replace(row, move_id="", moving_to=NodeId(""), updated_at=view.now)
