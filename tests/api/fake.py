@@ -251,12 +251,7 @@ class FakeNode:
     def __init__(self, fake: Fake, id_: NodeId, *, active: bool = True) -> None:
         self._fake = fake
         self.images: Any = ImageStore(fake.folder / NAMES[id_] / "images")
-        self.supervisor: Any = FakeSupervisor(fake.folder / NAMES[id_] / "logs")
-        self.engine: Any = engine_of(fake.folder / NAMES[id_], self.supervisor, self.images)
-        folder = fake.folder / NAMES[id_]
-        self.builder = Builder(
-            images=self.images, engine=self.engine, state_dir=folder, start_soon=self.start_soon
-        )
+        self._folder = fake.folder / NAMES[id_]
         self.left: list[bool] = []
         self.joined: list[JoinRequest] = []
         self.initialised: list[InitRequest] = []
@@ -265,6 +260,18 @@ class FakeNode:
         self.events = EventBus(Boundary(fake.folder))
         self.gossip_state, self.recovery = fake.gossip_state, fake.recovery
         self.sharing = FakeSharing()
+        self.run_on(FakeSupervisor(self._folder / "logs"))
+
+    def run_on(self, supervisor: Any) -> None:
+        """Give the node a new engine, whose containers are those of *supervisor*."""
+        self.supervisor = supervisor
+        self.engine: Any = engine_of(self._folder, supervisor, self.images)
+        self.builder = Builder(
+            images=self.images,
+            engine=self.engine,
+            state_dir=self._folder,
+            start_soon=self.start_soon,
+        )
         self.engine.publish = self.events.tell
         self.engine.tasks.controller = TaskController(
             describe=self.task_container,

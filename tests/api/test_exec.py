@@ -66,7 +66,7 @@ async def box(tmp_path: Path) -> AsyncIterator[Box]:
         ):
             await supervisor.create("box", lab.spec("sleep", "1000", env=("A=own",)))
             await supervisor.start("box")
-            fake.nodes[H1].supervisor = supervisor
+            fake.nodes[H1].run_on(supervisor)
             yield Box(paths[H1])
             await supervisor.remove("box", force=True)
     finally:
@@ -190,7 +190,7 @@ async def test_a_detached_exec_outlives_the_daemon(tmp_path: Path, terminal: boo
     try:
         async with lab.supervisor() as supervisor, open_api(tmp_path / "api") as api:
             await supervisor.create("box", lab.spec("sleep", "1000"), start=True)
-            api.fake.nodes[H1].supervisor = supervisor
+            api.fake.nodes[H1].run_on(supervisor)
             asked = {"Cmd": ["sh", "-c", script], "Tty": terminal}
             id_ = (await api.call("POST", "/containers/box/exec", asked)).json["Id"]
             await api.call("POST", f"/exec/{id_}/start", {"Detach": True})
