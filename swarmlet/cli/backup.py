@@ -41,7 +41,7 @@ def backup(app: App, output: str, passphrase_file: IO[bytes] | None, allow_stale
     The swarm keeps running. Volumes and images are not in it; see `swarmlet volume backup`
     and `swarmlet image save`. Whoever has the file and its passphrase has all secrets of the swarm.
 
-    swarmlet backup -o site-2026-12-22.backup
+    swarmlet backup save -o site-2026-12-22.backup
     """
     stale = {"AllowStale": True} if allow_stale else {}
     body = json.dumps({"Passphrase": _passphrase(passphrase_file, new=True), **stale}).encode()

@@ -18,7 +18,7 @@ from swarmlet import VERSION
 from swarmlet.cli import declare
 from swarmlet.cli import help as helping
 from swarmlet.cli.app import App, Misuse, complain, emit, guard, misused, prepare_streams
-from swarmlet.cli.table import COMMANDS, GROUPS, SHORT, UPDATE, load, own_name
+from swarmlet.cli.table import COMMANDS, GROUPS, SHORT, UPDATE, implied_command, load, own_name
 from swarmlet.docker.units import NO, YES
 
 if TYPE_CHECKING:
@@ -241,6 +241,10 @@ class Group(click.Group):
             self._rows().get(name) or (SHORT.get(name) if self._is_root else None) or ("", "")
         )
         return click_command(name, place) if place else None
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        implied = implied_command(self.name or "", args[0]) if args else ""
+        return super().parse_args(ctx, [implied, *args] if implied else args)
 
     @property
     def _is_root(self) -> bool:

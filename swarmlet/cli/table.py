@@ -85,7 +85,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         "token": ("", "Manage the tokens with which nodes join"),
         "update": (UPDATE, "Change settings of the swarm, or limits of containers"),
         **_KEYS,
-        "backup": (f"{_BACKUP}:backup", "Save the swarm to a file"),
+        "backup": ("", "Save the swarm to a file, or schedule backups of it and its volumes"),
         "restore": (f"{_BACKUP}:restore", "Restore a swarm from a backup"),
         "recover": ("backup:recover", "Make this the only manager when most are lost"),
         "members": (f"{_MEMBERS}:members", "List the nodes as this node's gossip sees them"),
@@ -291,6 +291,19 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "prune": (f"{_PRUNE}:prune_volumes", "Remove unused volumes"),
         },
     ),
+    "backup": (
+        "Back up the swarm and its volumes. `swarmlet backup -o FILE` is short for `backup save`.",
+        {
+            "save": (f"{_BACKUP}:backup", "Save the swarm to a file"),
+            "schedule": ("backup_schedule:schedule", "Back up the swarm and its volumes regularly"),
+            "status": ("backup_schedule:status", "Show the schedule and its last result"),
+            "now": ("backup_schedule:now", "Make a scheduled backup now"),
+            "unschedule": ("backup_schedule:unschedule", "Remove the schedule"),
+            "ls": ("backup_schedule:ls", "List the backups in a repository"),
+            "restore-volume": ("backup_schedule:restore_volume", "Restore a volume from one"),
+            "restore-site": ("backup_schedule:restore_site", "Restore the swarm and its volumes"),
+        },
+    ),
     "secret": (
         "Manage secrets: content that only the containers it is for can read.",
         _payloads("secret"),
@@ -334,7 +347,15 @@ def find(words: Sequence[str]) -> tuple[str, str, int]:
     if len(words) == 1:
         return name, "", 1
     _, below = GROUPS[name]
+    if implied := implied_command(name, words[1]):
+        return name, below[implied][0], 1
     return f"{name} {words[1]}", below.get(own_name(name, words[1]), ("", ""))[0], 2
+
+
+def implied_command(group: str, word: str) -> str:
+    """The command that is meant if the option *word* directly follows *group*; mostly none."""
+    is_option = word.startswith("-") and word not in ("-h", "--help")
+    return "save" if group == "backup" and is_option else ""
 
 
 def own_name(group: str, name: str) -> str:

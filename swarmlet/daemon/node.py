@@ -50,7 +50,7 @@ from swarmlet.http.serving import Respond
 from swarmlet.identity import ClusterClock, Credentials, Vault
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.images.store import ImageStore
-from swarmlet.model import ARCHITECTURES, NodeFacts, NodeId, Role
+from swarmlet.model import ARCHITECTURES, NodeFacts, NodeId, Role, Table
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.natpeers import elsewhere
 from swarmlet.runtime.supervisor import Supervisor
@@ -73,6 +73,7 @@ from swarmlet.transport import (
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.hostmemory import memory_bytes
+lazy from swarmlet.daemon.backuptimer import BackupTimer
 lazy from swarmlet.daemon.enrolment import ManagerEnrolment
 lazy from swarmlet.daemon.imagepinning import ImagePinner
 lazy from swarmlet.daemon.manager import Manager
@@ -334,6 +335,7 @@ class Node:
                 else:  # its tasks do not wait for that
                     nursery.start_soon(run_once_there_is_room, self.manager, self._see_to_log)
                 nursery.start_soon(recheck_forever, self.manager.store, self.transport)
+                nursery.start_soon(self._boundary.keep_up, self._run_backups, self.manager)
             await nursery.start(self.renewer.run)
             nursery.start_soon(self._roots.run)
             await nursery.start(self.agent.run)
@@ -341,6 +343,14 @@ class Node:
                 nursery.start_soon(self._boundary.keep_up, self._follow_address)
             task_status.started()
             await trio.sleep_forever()
+
+    async def _run_backups(self, manager: Manager) -> None:
+        """The timer is loaded only once the swarm has a schedule."""
+        store, socket = manager.store, self._settings.socket_path
+        while True:
+            if store.state.rows(Table.BACKUP_SCHEDULE):
+                await BackupTimer(store, self.id, lambda: self.leader, socket).run()
+            await store.wait_beyond(store.state.index)
 
     async def _see_to_log(self) -> bool:
         folder = self._settings.state_dir

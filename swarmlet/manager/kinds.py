@@ -64,6 +64,15 @@ class Kind:
     receipt: Callable[[Any], str] = lambda row: row.id
 
 
+def _admit_if_current(put: Put, asked: Any, current: Any) -> Any:
+    """A changed copy of a stored object must not undo a later change, or a removal."""
+    if asked.version:
+        if current is None:
+            raise NotFound(asked.table.value, asked.id)
+        check_version(current, asked.version)
+    return asked
+
+
 _PAYLOAD = Kind(
     admit=lambda put, asked, current: secrets.admit(asked, current),
     release=lambda state, delete, row: secrets.release(state, row, if_unused=delete.if_unused),
@@ -73,6 +82,7 @@ KINDS: Final[frozendict[Table, Kind]] = frozendict(
     {
         Table.SECRET: _PAYLOAD,
         Table.CONFIG: _PAYLOAD,
+        Table.BACKUP_SCHEDULE: Kind(is_named=False, admit=_admit_if_current),
         Table.IMAGE_TAG: Kind(
             is_named=False,
             admit=lambda put, asked, current: imagetags.admit(put.state, asked, current),

@@ -9,6 +9,7 @@ Pure, and nothing of ours below it: every other package may speak these words.
     nodefacts.py       sanitizes what a node reports about itself
     subnets.py networkoptions.py podnames.py    addresses, driver options and names on networks
     localvolumes.py devices.py secretenv.py     what a task's containers are given
+    backups.py                                  the rules of the backup schedule
     schedules.py identifiers.py                 cron schedules, and the ids of objects
 
 The records are stored and sent as they are (swarmlet.util.codec), so they live by two rules: a
@@ -21,6 +22,8 @@ from swarmlet.model.objects import (
     LOG_TAIL_LINE_CHARACTERS,
     LOG_TAIL_LINES,
     MACHINES,
+    BackupResult,
+    BackupSchedule,
     Binding,
     Cluster,
     ClusterId,
@@ -139,6 +142,8 @@ __all__ = [
     "TEMPLATED",
     "Autoscale",
     "Availability",
+    "BackupResult",
+    "BackupSchedule",
     "Binding",
     "Cluster",
     "ClusterId",

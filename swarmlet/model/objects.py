@@ -52,11 +52,12 @@ class Table(enum.StrEnum):
     IMAGE_TAG = "image_tag"
     CONTAINER_ENDPOINT = "container_endpoint"
     BINDING = "binding"
+    BACKUP_SCHEDULE = "backup_schedule"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
 #: cannot apply their changes, so they are used once all managers know them (manager/levels.py).
-SINCE: Final[Mapping[Table, int]] = {Table.BINDING: 25}
+SINCE: Final[Mapping[Table, int]] = {Table.BINDING: 25, Table.BACKUP_SCHEDULE: 25}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -557,6 +558,39 @@ def binding_id(service: str, slot: int) -> str:
     return f"{service}.{slot}"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupResult:
+    """How one run of the backup schedule ended."""
+
+    run: str = ""
+    request: int = 0  # the schedule's, when the run began
+    started_at: float = 0.0
+    outcome: str = ""  # complete, partial or failed
+    message: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupSchedule:
+    """Where and how often the swarm is backed up (backups.py). Only managers have it."""
+
+    table: ClassVar[Table] = Table.BACKUP_SCHEDULE
+
+    id: str
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    repository: str = field(default="", repr=False)  # a URL may have a password in it
+    repository_id: str = ""  # restic's; no run writes to another one
+    password: str = field(default="", repr=False)
+    variables: Mapping[str, str] = field(default=frozendict(), repr=False)
+    every: float = 0.0
+    keep: Mapping[str, int] = frozendict()
+    node: NodeId = NodeId("")  # the manager on which the repository was checked
+    request: int = 0  # grows when a run is wanted at once
+    last: BackupResult | None = None
+    complete_at: float = 0.0  # when the last complete run began
+
+
 Object: TypeAlias = (
     Cluster
     | Node
@@ -571,4 +605,5 @@ Object: TypeAlias = (
     | ImageTag
     | ContainerEndpoint
     | Binding
+    | BackupSchedule
 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from swarmlet.api.cluster import (
     attachments,
+    backupschedule,
     containerlookup,
     dryrun,
     imagetags,
@@ -25,6 +26,7 @@ ROUTES: tuple[Route, ...] = (
     *swarm.ROUTES,
     *recovery.ROUTES,
     *recovery.BACKUP_ROUTES,
+    *backupschedule.ROUTES,
     *nodes.ROUTES,
     *services.ROUTES,
     *volumes.BINDING_ROUTES,

@@ -123,6 +123,7 @@ PROGRAMS = {
         "overlay networks, if the kernel has no WireGuard to encrypt them",
         "apt-get install wireguard-go",
     ),
+    "restic": ("scheduled backups, on managers", "apt-get install restic"),
 }
 GIB = 1 << 30
 #: Free bytes: less than the first and images hardly fit, less than the second and the log does not.

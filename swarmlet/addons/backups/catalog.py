@@ -1,0 +1,130 @@
+"""What a repository holds, what may be removed from it, and what a restore takes. Pure.
+
+Every snapshot has the tags `swarmlet`, `cluster=ID` and `run=ID`. A manifest also has `manifest`,
+`outcome=complete` or `outcome=partial`, and `uses=RUN` for each older run that it takes volumes of.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import asdict, field
+from datetime import datetime
+from typing import Any
+
+from swarmlet.util.records import dataclass
+
+TAG = "swarmlet"
+FORMAT = 1
+MANIFEST_FILE, STATE_FILE = "manifest.json", "swarm.backup"
+#: Snapshots without a manifest may be of a run that is still going on, for this many seconds.
+UNFINISHED_SECONDS = 2 * 86_400
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    id: str
+    at: float
+    tags: tuple[str, ...]
+
+    @classmethod
+    def read(cls, row: Mapping[str, Any]) -> Snapshot:
+        return cls(row["id"], datetime.fromisoformat(row["time"]).timestamp(), tuple(row["tags"]))
+
+    def values(self, key: str) -> list[str]:
+        return [tag.partition("=")[2] for tag in self.tags if tag.startswith(f"{key}=")]
+
+    def value(self, key: str) -> str:
+        return next(iter(self.values(key)), "")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Volume:
+    name: str
+    node: str
+    hostname: str
+    is_used: bool = False  # by a service
+    labels: Mapping[str, str] = field(default_factory=dict)
+    options: Mapping[str, str] = field(default_factory=dict)
+    run: str = ""  # that saved it; "" if none could
+    snapshot: str = ""  # "" also if its files are on another file system, which is only mounted
+
+    @property
+    def file(self) -> str:
+        return f"{self.node}-{self.name[:200]}.tar"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Manifest:
+    run: str
+    node: str  # the manager whose identity is in the state
+    state: str  # its snapshot
+    volumes: tuple[Volume, ...]
+
+    def write(self) -> bytes:
+        return json.dumps({"format": FORMAT, **asdict(self)}).encode()
+
+    @classmethod
+    def read(cls, content: bytes) -> Manifest:
+        """Raises ValueError."""
+        try:
+            found = json.loads(content)
+            if found.pop("format") > FORMAT:
+                raise ValueError("a newer release of swarmlet wrote it")
+            return cls(**found | {"volumes": tuple(Volume(**one) for one in found["volumes"])})
+        except (KeyError, TypeError, AttributeError) as exc:
+            raise ValueError(repr(exc)) from None
+
+
+def manifests(snapshots: Iterable[Snapshot]) -> list[Snapshot]:
+    """Return one snapshot for each backup, the oldest first."""
+    return sorted((one for one in snapshots if one.value("outcome")), key=lambda one: one.at)
+
+
+def with_older_copies(
+    volumes: Iterable[Volume], silent_nodes: Collection[str], earlier: Iterable[Volume]
+) -> tuple[Volume, ...]:
+    """Fill the gaps of a partial run from the run before, so that no last copy is ever removed."""
+    found = {(one.node, one.name): one for one in volumes}
+    for old in earlier:
+        new = found.get((old.node, old.name))
+        if (old.node in silent_nodes) if new is None else not new.run:
+            found[old.node, old.name] = old
+    return tuple(found.values())
+
+
+def removable(
+    snapshots: Collection[Snapshot], expired: Collection[str], now: float
+) -> tuple[list[str], list[str]]:
+    """Return the manifests, and the other snapshots, that may go if the *expired* manifests do."""
+    backups = manifests(snapshots)
+    kept = [one for one in backups if one.id not in expired]
+    needed = {run for one in kept for run in (one.value("run"), *one.values("uses"))}
+    finished = {run for one in backups for run in (one.value("run"), *one.values("uses"))}
+    parts = [
+        one.id
+        for one in snapshots
+        if not one.value("outcome") and one.value("run") not in needed
+        if one.value("run") in finished or one.at < now - UNFINISHED_SECONDS
+    ]
+    return [one.id for one in backups if one.id in expired], parts
+
+
+def volumes_for_host(manifest: Manifest) -> tuple[list[Volume], list[Volume]]:
+    """Return the volumes that a restored manager gets, and those that it does not get.
+
+    A host has one volume of a name. One that a service uses goes first, and then the manager's
+    own. Between equal claims of other nodes nothing is guessed.
+    """
+    by_name: defaultdict[str, list[Volume]] = defaultdict(list)
+    for one in manifest.volumes:
+        by_name[one.name].append(one)
+    chosen: list[Volume] = []
+    for same in by_name.values():
+        rivals: Sequence[Volume] = [one for one in same if one.is_used] or same
+        rivals = [one for one in rivals if one.node == manifest.node] or rivals
+        if len(rivals) == 1 and rivals[0].run:
+            chosen += rivals
+    taken = {(one.node, one.name) for one in chosen}
+    return chosen, [one for one in manifest.volumes if (one.node, one.name) not in taken]

@@ -1,0 +1,131 @@
+"""Restores a volume or a whole site from a repository, through the daemon's API."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import closing, suppress
+
+from swarmlet.addons.backups import catalog
+from swarmlet.addons.backups.catalog import Manifest, Snapshot, Volume
+from swarmlet.addons.backups.restic import BackupError, Restic
+from swarmlet.client.sync import Client, ClientError
+
+
+def read_manifest(restic: Restic, snapshot: Snapshot) -> Manifest:
+    try:
+        return Manifest.read(b"".join(restic.read(snapshot.id, catalog.MANIFEST_FILE)))
+    except ValueError as exc:
+        raise BackupError(f"backup {snapshot.value('run')} cannot be read: {exc}") from None
+
+
+def find_backup(restic: Restic, run: str | None) -> Manifest:
+    """Return the backup *run*, or else the newest."""
+    restic.identify()
+    found = [
+        one for one in catalog.manifests(restic.snapshots()) if run in (None, one.value("run"))
+    ]
+    if not found:
+        raise BackupError("the repository has no such backup; see `swarmlet backup ls`")
+    if len({one.value("cluster") for one in found}) > 1:
+        raise BackupError("the repository has backups of several swarms; choose one with --id")
+    return read_manifest(restic, found[-1])
+
+
+def _local_volumes(client: Client) -> set[str]:
+    return {row["Name"] for row in client.get("/volumes")["Volumes"] or ()}
+
+
+def restore_volume(client: Client, restic: Restic, volume: Volume, name: str) -> None:
+    """Fill this host's volume *name*, which must be new or empty."""
+    is_new = name not in _local_volumes(client)
+    if is_new:
+        body = {"Name": name, "Labels": volume.labels, "DriverOpts": volume.options}
+        client.post("/volumes/create", body)
+    if not volume.snapshot:
+        return
+    try:
+        with closing(restic.read(volume.snapshot, volume.file)) as pieces:
+            b"".join(client.stream("PUT", f"/swarmlet/volumes/{name}/archive", pieces=pieces))
+    except BaseException:
+        _remove(client, [name] if is_new else [])
+        raise
+
+
+def _remove(client: Client, names: Iterable[str]) -> None:
+    for name in names:
+        with suppress(ClientError):
+            client.delete(f"/volumes/{name}")
+
+
+def restore_site(
+    client: Client,
+    restic: Restic,
+    manifest: Manifest,
+    addresses: Mapping[str, str | None],
+    say: Callable[[str], None],
+) -> list[Volume]:
+    """Make this host the manager of *manifest*, and return the volumes that it got.
+
+    The volumes come before the state, so no service exists until all of them are whole.
+    """
+    if not _is_in_no_swarm(client):
+        raise BackupError("this host is in a swarm; a site is restored on a host that is in none")
+    chosen, left = catalog.volumes_for_host(manifest)
+    before = _local_volumes(client)
+    for one in left:
+        if one.node == manifest.node and one.is_used and one.name not in before:
+            raise BackupError(
+                f"volume {one.name} is not in this backup, and its service would start without "
+                "data; choose another backup with --id, or create that volume first"
+            )
+    try:
+        for one in chosen:
+            try:
+                restore_volume(client, restic, one, one.name)
+            except ClientError as exc:
+                raise BackupError(f"volume {one.name} cannot be restored: {exc}") from None
+            older = "" if one.run == manifest.run else f", from the older backup {one.run}"
+            say(f"Restored volume {one.name} of node {one.hostname}{older}.")
+        headers = {"X-Passphrase": base64.b64encode(restic.password.encode()).decode()}
+        with closing(restic.read(manifest.state, catalog.STATE_FILE)) as pieces:
+            path = "/swarmlet/restore"
+            b"".join(client.stream("POST", path, pieces=pieces, query=addresses, headers=headers))
+    except BackupError, ClientError:
+        with suppress(ClientError):
+            if _is_in_no_swarm(client):  # so that the command can be repeated
+                _remove(client, {one.name for one in chosen} - before)
+        raise
+    for one in left:
+        why = "another volume has its name" if one.run else "it is not in the backup"
+        say(f"Volume {one.name} of node {one.hostname} is not restored: {why}.")
+    return chosen
+
+
+def _is_in_no_swarm(client: Client) -> bool:
+    return bool(client.get("/info")["Swarm"]["LocalNodeState"] == "inactive")
+
+
+def take_over(
+    client: Client, own: str, restored: Iterable[Volume], say: Callable[[str], None]
+) -> None:
+    """Remove the other nodes, and free each replica whose volumes are all on this host now.
+
+    The nodes go first, so that a freed replica can start nowhere but here.
+    """
+    here = {(one.node, one.name) for one in restored}
+    bindings = client.get("/swarmlet/bindings")
+    for node in client.get("/nodes"):
+        if node["ID"] != own:
+            client.delete(f"/nodes/{node['ID']}", force=True)
+    for row in bindings:
+        replica = f"{row['Service']}.{row['Slot']}"
+        if row["NodeID"] in ("", own):
+            continue
+        if not row["Volumes"] or not all((row["NodeID"], it) in here for it in row["Volumes"]):
+            say(f"{replica} waits: its volumes of node {row['Hostname']} are not restored.")
+            continue
+        try:
+            client.post(f"/swarmlet/services/{row['Service']}/abandon-data", slot=row["Slot"])
+        except ClientError as exc:
+            say(f"{replica} is not moved to this host: {exc}")
