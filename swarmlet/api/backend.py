@@ -18,7 +18,6 @@ from swarmlet.api.raftstate import Recovery
 from swarmlet.cluster.session import NodeView
 from swarmlet.cluster.state import Draft
 from swarmlet.images.reference import is_digest
-from swarmlet.manager.volumemoves import Move
 from swarmlet.model import (
     AUTOMATIC,
     Availability,
@@ -52,6 +51,7 @@ if TYPE_CHECKING:
     from swarmlet.manager.imagepins import Pinned
     from swarmlet.manager.kinds import Delete
     from swarmlet.manager.view import View
+    from swarmlet.manager.volumemoves import Move
     from swarmlet.runtime.supervisor import Supervisor
 
 # What gossip on this node has to show: members, news of them, counters.
