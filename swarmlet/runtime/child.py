@@ -207,7 +207,8 @@ class Child(Launcher):
             if stat.S_ISDIR(self.kernel.stat(target).st_mode) == is_folder:
                 raise
             here, there = ("directory", "file") if is_folder else ("file", "directory")
-            text = f"cannot mount a {here} on {target}, which is a {there} in the container"
+            # Not "is a directory": at those words Docker's client exits as if the command were one.
+            text = f"cannot mount a {here} on the {there} {target} in the container"
             raise LaunchError(errno.ENOTDIR, text, target) from None
         self.kernel.close(fd)
 

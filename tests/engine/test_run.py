@@ -418,9 +418,9 @@ async def test_what_cannot_be_is_refused_by_name() -> None:
             (["--mount", "type=bind,source=/nosuch,target=/x"], "does not exist"),
             (
                 ["-v", "/etc:/etc/passwd"],
-                "cannot mount a directory on /etc/passwd, which is a file",
+                "cannot mount a directory on the file /etc/passwd",
             ),
-            (["-v", "/etc/passwd:/etc"], "cannot mount a file on /etc, which is a directory"),
+            (["-v", "/etc/passwd:/etc"], "cannot mount a file on the directory /etc"),
             (["-v", "/etc:/x:ro", "-v", "/x/nosuch"], "make it in that mount's source first"),
             (["-v", "/etc:/x:ro", "--tmpfs", "/x/nosuch"], "make it in that mount's source first"),
             (["--health-interval", "999us"], "Healthcheck.Interval: cannot be less than 1ms"),
