@@ -37,12 +37,14 @@ from swarmlet.model import (
     NodeId,
     Observation,
     PortConfig,
+    ReplicatedVolume,
     Role,
     ServiceId,
     TaskId,
     TaskTemplate,
 )
 from swarmlet.model.localvolumes import ReplicaNews
+from swarmlet.model.replicatedvolumes import StorageReport
 from swarmlet.util.records import dataclass
 
 PROTOCOL = 1
@@ -209,6 +211,7 @@ class Kind(enum.StrEnum):
     IMAGE = "image"
     SECRET = "secret"
     CONFIG = "config"
+    VOLUME = "volume"
     NEWER = "newer"  # one that this release does not know: passed over
 
 
@@ -292,6 +295,7 @@ class Status:
     host: HostView | None = None  # when it changed
     applied: int = 0  # when it changed: the index of the assignment that load balancers here follow
     replicas: ReplicaNews | None = None  # whose named volumes it has, when that changed
+    storage: StorageReport | None = None  # at the start of a session, and when it changed
 
 
 @dataclass(frozen=True, slots=True)
@@ -600,4 +604,5 @@ RECORDS: dict[Kind, type] = {
     Kind.IMAGE: ImageView,
     Kind.SECRET: PayloadView,
     Kind.CONFIG: PayloadView,
+    Kind.VOLUME: ReplicatedVolume,
 }

@@ -34,6 +34,7 @@ from swarmlet.model import (
     NodeId,
     Object,
     PortConfig,
+    ReplicatedVolume,
     Request,
     Revision,
     Service,
@@ -180,6 +181,11 @@ class ClusterState:
     @property
     def bindings(self) -> Mapping[str, Binding]:
         return self.rows(Table.BINDING)
+
+    @property
+    def volumes(self) -> Mapping[str, ReplicatedVolume]:
+        """The replicated volumes by id, with those that are being removed."""
+        return self.rows(Table.VOLUME)
 
     @property
     def ingress(self) -> Network | None:

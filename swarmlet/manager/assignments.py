@@ -448,7 +448,7 @@ class Assignments:
         return part
 
     def _common(self) -> Items:
-        """What every node is told: the cluster and the nodes."""
+        """What every node is told: the cluster, the nodes and the replicated volumes."""
         cluster = self._state.cluster
         if cluster is None:
             return {}
@@ -466,7 +466,16 @@ class Assignments:
             encrypt_networks=cluster.spec.encrypt_networks,
             tunnel_keys_known=cluster.tunnel_keys_known,
         )
-        return {**cluster_items(view, self._images), **self._node_items()}
+        return {**cluster_items(view, self._images), **self._node_items(), **self._volume_items()}
+
+    def _volume_items(self) -> Items:
+        """A node without a copy needs the name, so that it creates no plain volume in its place."""
+
+        def pack_all() -> tuple[Items, bool]:
+            rows = self._state.volumes.values()
+            return {ItemKey(Kind.VOLUME, row.id): pack(row) for row in rows}, True
+
+        return self._made.find("volumes", (self._state.tables.get(Table.VOLUME),), pack_all)
 
     def _node_items(self) -> Items:
         nodes, before = self._state.nodes, self._nodes

@@ -292,6 +292,8 @@ class Dispatcher:
                         await self._record_facts(node, facts)
                     if message.replicas is not None:
                         observations.see_replicas(node, message.replicas)
+                    if message.storage is not None:
+                        observations.see_storage(node, message.storage)
                     if host is not None:
                         observations.see_host(node, usable_host(host))
                     now, believed = self._leadership.now(), self._believable(node, reports)

@@ -17,6 +17,7 @@ from swarmlet.manager.taskindex import drop
 from swarmlet.manager.view import View
 from swarmlet.model import Connection, NodeId, NodeState, Observation, Table, TaskId
 from swarmlet.model.localvolumes import Replica, ReplicaNews
+from swarmlet.model.replicatedvolumes import StorageReport
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.mapdiff import Successor
 from swarmlet.util.waiting import Notifier
@@ -48,6 +49,7 @@ class Observations:
         self.runs_on: Mapping[str, frozenset[str]] | None = None  #: as in View
         self._hosts: dict[NodeId, HostView] = {}
         self._replicas: dict[NodeId, tuple[Replica, ...]] = {}
+        self._storage: dict[NodeId, StorageReport] = {}
         self._connections: Mapping[NodeId, Connection] = {}
         self._explanations: Mapping[TaskId, str] = {}
         self._failures: dict[str, Mapping[tuple[Table, str], str]] = {}
@@ -192,6 +194,11 @@ class Observations:
         self._replicas[node] = news.applied_to(self._replicas.get(node, ()))
         self._change()
 
+    def see_storage(self, node: NodeId, report: StorageReport) -> None:
+        if self._storage.get(node) != report:
+            self._storage[node] = report
+            self._change()
+
     def leave(self, node: NodeId) -> None:
         """The node's session ended; what it said last stays, for it is the last that is known."""
         self._acknowledged.pop(node, None)
@@ -235,6 +242,7 @@ class Observations:
             self._images_bytes.pop(node, None)
             self._images_away.pop(node, None)
             self._replicas.pop(node, None)
+            self._storage.pop(node, None)
             self._correct_lacks(node)
             self._correct_pushed(node)
             self._holders = None
@@ -301,6 +309,7 @@ class Observations:
                 held=dict(self._held),
                 hosts=dict(self._hosts),
                 replicas=dict(self._replicas),
+                storage=dict(self._storage),
             )
         return dataclasses.replace(
             self._copies,

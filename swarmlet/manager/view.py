@@ -25,6 +25,7 @@ from swarmlet.model import (
     TaskState,
 )
 from swarmlet.model.localvolumes import Replica
+from swarmlet.model.replicatedvolumes import StorageReport
 from swarmlet.util.records import dataclass
 
 #: A slot, or the node of a global service.
@@ -61,6 +62,8 @@ class View:
     hosts: Mapping[NodeId, HostView] = frozendict()
     #: and of the replicas whose named volumes they have
     replicas: Mapping[NodeId, tuple[Replica, ...]] = frozendict()
+    #: and of their copies of replicated volumes
+    storage: Mapping[NodeId, StorageReport] = frozendict()
     now: float = 0.0  # the cluster's time, seconds since 1970
     #: how many seconds the clock of a node is ahead, of those that are wrong
     wrong_clocks: Mapping[NodeId, float] = frozendict()

@@ -9,6 +9,7 @@ Pure, and nothing of ours below it: every other package may speak these words.
     nodefacts.py       sanitizes what a node reports about itself
     subnets.py networkoptions.py podnames.py    addresses, driver options and names on networks
     localvolumes.py devices.py secretenv.py     what a task's containers are given
+    replicatedvolumes.py                        their options, and what nodes report of copies
     backups.py                                  the rules of the backup schedule
     schedules.py identifiers.py                 cron schedules, and the ids of objects
 
@@ -42,6 +43,7 @@ from swarmlet.model.objects import (
     NodeState,
     Object,
     Outcome,
+    ReplicatedVolume,
     Request,
     Revision,
     Roots,
@@ -190,6 +192,7 @@ __all__ = [
     "PublishMode",
     "Replicated",
     "ReplicatedJob",
+    "ReplicatedVolume",
     "Request",
     "Resources",
     "RestartCondition",

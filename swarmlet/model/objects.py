@@ -53,11 +53,12 @@ class Table(enum.StrEnum):
     CONTAINER_ENDPOINT = "container_endpoint"
     BINDING = "binding"
     BACKUP_SCHEDULE = "backup_schedule"
+    VOLUME = "volume"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
 #: cannot apply their changes, so they are used once all managers know them (manager/levels.py).
-SINCE: Final[Mapping[Table, int]] = {Table.BINDING: 25, Table.BACKUP_SCHEDULE: 25}
+SINCE: Final[Mapping[Table, int]] = {Table.BINDING: 25, Table.BACKUP_SCHEDULE: 25, Table.VOLUME: 25}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -591,6 +592,43 @@ class BackupSchedule:
     complete_at: float = 0.0  # when the last complete run began
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicatedVolume:
+    """A volume with copies on several nodes. Every node is sent it.
+
+    The writer is in *in_sync*, and that is a subset of *nodes*. All three are empty until the
+    volume is placed, and after it was removed.
+    """
+
+    table: ClassVar[Table] = Table.VOLUME
+
+    id: str  # random: a volume that is created again under the same name has another one
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    name: str = ""  # it changes when a plain volume is converted
+    labels: Mapping[str, str] = frozendict()
+    size: int = 0  # bytes, a whole number of MiB; it only grows
+    copies: int = 0  # how many are wanted
+    nodes: tuple[NodeId, ...] = ()  # they hold a copy, or are building one
+    in_sync: tuple[NodeId, ...] = ()  # they have every write that was acknowledged as flushed
+    writer: NodeId = NodeId("")  # the only node that may mount it
+    epoch: int = 0  # grows whenever the writer changes
+    revision: int = 0  # grows with every change of the record
+    #: Until this is set, the volume holds nothing, and no container may use it.
+    formatted: bool = False
+    #: The writer may go on alone without the managers, so *in_sync* may be out of date and the
+    #: managers never promote a copy by themselves.
+    manual_failover: bool = False
+    #: The writer is to give the volume to no new user, unmount it, and propose `released`.
+    next_writer: NodeId = NodeId("")
+    #: These nodes are to delete their copies. Nothing else makes a node delete one: a record may
+    #: be missing or old because the managers were restored from a backup.
+    discarded: tuple[NodeId, ...] = ()
+    removed: bool = False  # users no longer see it; it stays until all copies are deleted
+    moving_to: NodeId = NodeId("")  # where a user has asked for the writer to be
+
+
 Object: TypeAlias = (
     Cluster
     | Node
@@ -606,4 +644,5 @@ Object: TypeAlias = (
     | ContainerEndpoint
     | Binding
     | BackupSchedule
+    | ReplicatedVolume
 )

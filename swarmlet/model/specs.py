@@ -619,3 +619,6 @@ class ClusterSpec:
     #: Whether overlays without an option `encrypted` of their own are encrypted. New swarms have it
     #: on. It is off in stored ones, whose firewalls were opened for fewer ports.
     encrypt_networks: bool = False
+    #: The copies and the size of new volumes of single replicas; 0 copies: they are plain.
+    volume_copies: int = 0
+    volume_size: int = 0
