@@ -30,6 +30,7 @@ MAY_IMPORT = {
     "model": "",
     "identity": "",
     "swim": "",
+    "storage": "",
     "cluster": "raft model identity swim",
     "transport": "cluster identity",
     "runtime": "docker",
@@ -37,8 +38,8 @@ MAY_IMPORT = {
     "manager": "cluster model identity transport docker",
     "network": "engine.records engine.templates engine.host engine.cdifiles "
     "overlay cluster model runtime images docker",
-    "engine": "overlay network model runtime images docker",
-    "agent": "engine network overlay cluster model transport runtime images docker",
+    "engine": "storage.control overlay network model runtime images docker",
+    "agent": "storage.control engine network overlay cluster model transport runtime images docker",
     "build": "engine images runtime model grpc docker",
     "http": "model docker",
     "client": "http",
@@ -50,7 +51,7 @@ MAY_IMPORT = {
     "cli": "stack addons setup daemon client api.convert build.patterns images model docker",
     "daemon": "raft overlay api http agent engine network "
     "manager build images runtime cluster transport identity swim "
-    "model docker",
+    "storage.control model docker",
 }
 #: These packages, and any module whose docstring says "Pure", only decide. So they import nothing
 #: that sees the clock, chance or the kernel.
