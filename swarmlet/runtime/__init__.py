@@ -60,6 +60,8 @@ runc or any OCI runtime that a spec names, called by the zygote (external/).
 Where the kernel has them: an AppArmor profile around each container (apparmor.py), and Landlock
 where a spec names the paths that a process may open.
 
+The daemon's own long-lived processes outlive it as containers do (helperprocess.py).
+
 Left out so far: checkpoint.
 
 Import `swarmlet.runtime.supervisor` and `swarmlet.runtime.spec`; this file imports nothing, since

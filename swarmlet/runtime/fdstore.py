@@ -2,13 +2,17 @@
 
 What arrives at such a socket while no daemon runs waits in the kernel, and the next daemon, which
 takes the socket back, answers it. Without that the kernel refuses at once.
+
+It also keeps other descriptors, such as that of /dev/fuse, whose last close would break a mount.
+Those are handed on when an upgrade replaces the zygote.
 """
 
 from __future__ import annotations
 
 import logging
+import os
 import socket
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,6 +20,9 @@ from swarmlet.runtime.client import Client
 from swarmlet.runtime.failures import ZygoteLost
 
 logger = logging.getLogger(__name__)
+
+#: Begins the names of descriptors that are not sockets, in the zygote.
+_FILES = "files:"
 
 
 class DescriptorStore:
@@ -28,6 +35,7 @@ class DescriptorStore:
     def __init__(self) -> None:
         self._client: Client | None = None
         self._kept: dict[str, tuple[socket.socket, ...]] = {}
+        self._files: dict[str, list[int]] = {}
         self._listener: tuple[Callable[[], int], Path, Path] | None = None
         self._rescued: socket.socket | None = None
 
@@ -37,13 +45,18 @@ class DescriptorStore:
         for name, sockets in list(self._kept.items()):
             if all(sock.fileno() >= 0 for sock in sockets):
                 await self.keep(name, sockets)
+        await self._take_files()
+        for name in list(self._files):
+            if name in self._files:
+                await self._ask("keep", self._files[name], name=_FILES + name)
         if self._listener is not None:
             await self.keep_listener(*self._listener)
 
     async def rescue(self, client: Client) -> None:
-        """Take the listener from a zygote that is about to be replaced, as after an upgrade."""
+        """Take what must stay open from a zygote that is about to be replaced, as in an upgrade."""
+        self._client = client
+        await self._take_files()
         if self._listener is None:
-            self._client = client
             self._rescued = await self.take_listener()
 
     async def take_listener(self) -> socket.socket | None:
@@ -65,8 +78,8 @@ class DescriptorStore:
                 aside.rename(path)  # noqa: ASYNC240 (in memory)
 
     async def names(self) -> Collection[str]:
-        answer = await self._ask("kept")
-        return list(answer[0]) if answer is not None else []
+        """Return the names of the sockets."""
+        return [name for name in await self._all_names() if not name.startswith(_FILES)]
 
     async def keep(self, name: str, sockets: Sequence[socket.socket]) -> None:
         """Keep *sockets* open, also when the caller closes them; the name's earlier ones close."""
@@ -85,6 +98,32 @@ class DescriptorStore:
         if sockets:
             self._kept[name] = tuple(sockets)
         return sockets
+
+    @property
+    def files(self) -> Mapping[str, Sequence[int]]:
+        """What any daemon has given to keep_files(), by name. The store closes them."""
+        return self._files
+
+    async def keep_files(self, name: str, descriptors: Sequence[int]) -> None:
+        """Take over *descriptors*, and close those that *name* had before."""
+        before = self._files.pop(name, ())
+        if descriptors:
+            self._files[name] = list(descriptors)
+        for fd in before:
+            os.close(fd)
+        await self._ask("keep", descriptors, name=_FILES + name)
+
+    async def _take_files(self) -> None:
+        for kept in await self._all_names():
+            name = kept.removeprefix(_FILES)
+            if name != kept and name not in self._files:
+                answer = await self._ask("take", name=kept)
+                if answer is not None and answer[1]:
+                    self._files[name] = answer[1]
+
+    async def _all_names(self) -> list[str]:
+        answer = await self._ask("kept")
+        return answer[0] if answer is not None else []
 
     async def _ask(
         self, operation: str, descriptors: Sequence[int] = (), **fields: str

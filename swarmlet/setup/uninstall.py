@@ -33,6 +33,7 @@ from swarmlet.engine.networks.interfaces import giving_addresses, release
 from swarmlet.files.trees import remove_all
 from swarmlet.network.interfaces import is_own
 from swarmlet.runtime import syscalls
+from swarmlet.runtime.helperprocess import running_helpers
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 from swarmlet.runtime.state import read_state
 from swarmlet.setup.install import (
@@ -66,7 +67,7 @@ RUN_ENTRIES = (
     *("swarmlet.sock", "cri.sock", "zygote.sock", "zygote.lock", "zygote.log", "containers"),
     *("netns", "leeway", "sysctls", "sysctls.new", "mnt", "in-hand", "ends.json", "fatal-signal"),
     *("unready", "swarmlet.sock.resting", "reserved-ports", "reserved-ports.new", "log-tls"),
-    *("registry-auth.json", "gateway-password"),
+    *("registry-auth.json", "gateway-password", "helpers"),
 )
 MNT_DETACH, UMOUNT_NOFOLLOW = 2, 8  # <sys/mount.h>
 
@@ -229,6 +230,9 @@ def stop_processes(places: Places, report: Report) -> list[str]:
         thaw(ours)  # on cgroup v1 a frozen process does not even die
         end(contained, signal.SIGKILL)
         report(f"killed {len(contained)} processes in containers")
+    if helpers := running_helpers(places.run_dir):
+        end(helpers, signal.SIGTERM)
+        report(f"stopped {len(helpers)} helper processes")
     rest = holders(places)
     if rest:
         end(rest, signal.SIGKILL)
@@ -238,7 +242,8 @@ def stop_processes(places: Places, report: Report) -> list[str]:
 
 
 def daemons_of(places: Places) -> list[int]:
-    return [pid for pid in holders(places) if not is_zygote(pid)]
+    helpers = running_helpers(places.run_dir)
+    return [pid for pid in holders(places) if not is_zygote(pid) and pid not in helpers]
 
 
 def holders(places: Places) -> list[int]:

@@ -62,3 +62,27 @@ async def test_a_second_daemon_does_not_take_it(lab: Lab, tmp_path):
                     pass
         await first.table.deposit.names()  # the zygote has seen the second one go
         assert path.is_socket()
+
+
+async def test_other_descriptors_last_through_an_upgrade_too(lab: Lab, monkeypatch):
+    reader, writer = os.pipe2(os.O_NONBLOCK)
+    async with lab.supervisor() as first:
+        await first.table.deposit.keep_files("pipe", [writer])
+        assert not await first.table.deposit.names()  # the resolver removes those that it sees
+    os.close(writer)
+
+    async def greet_once(connection, rescue):
+        monkeypatch.setattr(table, "greet", client.greet)
+        with monkeypatch.context() as newer:
+            newer.setattr(client, "VERSION", zygote.VERSION + 1)
+            return await client.greet(connection, rescue)
+
+    monkeypatch.setattr(table, "greet", greet_once)
+    async with lab.supervisor() as second:
+        assert second.table.zygote_pid != first.table.zygote_pid
+    os.close(*second.table.deposit.files["pipe"])
+    async with lab.supervisor() as third:
+        os.write(third.table.deposit.files["pipe"][0], b"x")
+        await third.table.deposit.keep_files("pipe", [])
+    assert [os.read(reader, 1), os.read(reader, 1)] == [b"x", b""]
+    os.close(reader)
