@@ -124,7 +124,7 @@ def announce(attachment: Attachment) -> None:
             if isinstance(address, IPv4Address):
                 wire.sendto(request(mac, address, address), to(attachment.interface))
             else:
-                _advertise(attachment.interface, address, mac)
+                advertise(attachment.interface, address, mac)
 
 
 @apart
@@ -139,7 +139,7 @@ def announce_for(macs: Mapping[IPAddress, str], link: str) -> None:
         wire.sendto(gratuitous_reply(packed_mac(mac), address), to(link))
 
 
-def _advertise(interface: str, address: IPv6Address, mac: bytes) -> None:
+def advertise(interface: str, address: IPv6Address, mac: bytes) -> None:
     """An advertisement that was not asked for (RFC 4861, section 7.2.6); the kernel sums it."""
     head = struct.pack("!BBHB3x", NEIGHBOUR_ADVERTISEMENT, 0, 0, OVERRIDE)
     message = head + address.packed + bytes([TARGET_MAC, 1]) + mac

@@ -75,7 +75,7 @@ def read_own_subnet(naming: Naming) -> IPNetwork | None:
 def read_links_ipv6(naming: Naming) -> frozenset[HostPrefix]:
     """Return the IPv6 subnets in which this host has an address."""
     with NetlinkSocket() as sock:
-        names = _links_of_others(sock, naming)
+        names = links_of_others(sock, naming)
         return frozenset(
             HostPrefix(ip_network((address, length), strict=False), names[index])
             for index, length, address, _ in netlink.read_addresses(sock, AF_INET6)
@@ -87,11 +87,12 @@ def read_ipv6_beside(address: IPAddress) -> IPAddress | None:
     """Return an IPv6 address of the interface that has *address*, of IPv4."""
     with NetlinkSocket() as sock:
         indexes = {index for index, _, own, _ in netlink.read_addresses(sock) if own == address}
-        found = netlink.read_addresses(sock, AF_INET6)
-        return next((own for index, _, own, _ in found if index in indexes), None)
+        found = [row for row in netlink.read_addresses(sock, AF_INET6) if row[0] in indexes]
+        # One with a subnet comes first: a floating IP has none, and may go at any time.
+        return min(found, key=lambda row: row[1] == row[2].max_prefixlen)[2] if found else None
 
 
-def _links_of_others(sock: NetlinkSocket, naming: Naming) -> dict[int, str]:
+def links_of_others(sock: NetlinkSocket, naming: Naming) -> dict[int, str]:
     """Ours are left out unread, by their alias as in is_ours(): each container has one."""
     kind = attribute(netlink.IFLA_IFALIAS, b"")[2:]
     ours, lasting = kind + naming.alias.encode(), kind + naming.lasting.encode()
@@ -100,7 +101,7 @@ def _links_of_others(sock: NetlinkSocket, naming: Naming) -> dict[int, str]:
 
 
 def _read(sock: NetlinkSocket, naming: Naming) -> Iterator[HostPrefix]:
-    names = _links_of_others(sock, naming)
+    names = links_of_others(sock, naming)
     for index, length, address, other in netlink.read_addresses(sock):
         if index in names:
             yield HostPrefix(ip_network((other, length), strict=False), names[index])

@@ -207,10 +207,10 @@ def read_addresses(
     something on their link only are left out; with *link_local* only the kernel's own, which lack
     the flag that we set.
     """
-    return (found[:4] for found in _each_address(sock, family, link_local=link_local))
+    return (found[:4] for found in each_address(sock, family, link_local=link_local))
 
 
-def _each_address(
+def each_address(
     sock: NetlinkSocket, family: int, *, link_local: bool
 ) -> Iterator[tuple[int, int, IPAddress, IPAddress, int]]:
     """The same with its flags."""
@@ -371,7 +371,7 @@ def _read_addresses(sock: NetlinkSocket, namespace: str, ours: Mapping[int, Link
     return {
         resource(ours[index], address, length, flags)
         for family in _FAMILIES
-        for index, length, address, _, flags in _each_address(sock, family, link_local=is_sandbox)
+        for index, length, address, _, flags in each_address(sock, family, link_local=is_sandbox)
         if index in ours
     }
 

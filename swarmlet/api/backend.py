@@ -125,8 +125,24 @@ class Setting:
     origin: str  # "set", "preset lan", "follows probe_period"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FloatingIpState:
+    """A floating IP, and the live nodes that claim it, each as its id and its name."""
+
+    address: str
+    holders: tuple[tuple[str, str], ...]  # more than one only just after a partition
+    standbys: tuple[tuple[str, str], ...]
+    is_blocked: bool  # a standby has found that another machine answers at the address
+
+
 class GossipState(Protocol):
     def members(self) -> Sequence[Member]: ...
+
+    def floating_ips(self) -> Sequence[FloatingIpState]: ...
+
+    async def probe_address(self, address: str) -> bool | None:
+        """Whether a machine on this node's LAN has *address*; None if it is of no such LAN."""
+        ...
 
     def settings(self) -> Sequence[Setting]:
         """What holds on this node, in the order of the protocol's parts."""

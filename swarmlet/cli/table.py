@@ -80,6 +80,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         "apply": ("apply:apply", "Create services from manifests of Kubernetes"),
         "network": ("", "Manage networks"),
         "net": ("", "Check the networks, and list open ports"),
+        "floating-ip": ("", "Manage addresses that move to a healthy node"),
         "secret": ("", "Manage secrets"),
         "config": ("", "Manage configs: files for containers"),
         "token": ("", "Manage the tokens with which nodes join"),
@@ -169,6 +170,15 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "join-token": (f"{_TOKEN}:join_token", "Show or rotate a join token"),
             **_KEYS,
             "update": (f"{_SWARM}:update", "Change settings of the swarm"),
+        },
+    ),
+    "floating-ip": (
+        "Manage floating IPs: addresses that one healthy node on their LAN holds at a time.",
+        {
+            "add": ("floating_ip:add", "Add a floating IP"),
+            "ls": ("floating_ip:ls", "List floating IPs, and the nodes that hold them"),
+            "inspect": ("floating_ip:inspect", "Show details of floating IPs"),
+            "rm": ("floating_ip:rm", "Remove floating IPs"),
         },
     ),
     "node": (

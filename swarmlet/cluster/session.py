@@ -428,6 +428,14 @@ class TrustView:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FloatingView:
+    """The swarm's floating IPs, and the nodes that must not hold one."""
+
+    addresses: tuple[str, ...]
+    drained: tuple[NodeId, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterView:
     """*images* that one item has no room for are in further ones, whose ids sort after its own."""
 
@@ -444,6 +452,7 @@ class ClusterView:
     trust: TrustView | None = None
     encrypt_networks: bool = False
     tunnel_keys_known: bytes = b""  # as in Cluster
+    floating: FloatingView | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -61,9 +61,11 @@ class Facts:
     protocol_max: int = 1
     #: When its host booted, by the host's clock now. It changes when that clock is set.
     booted_at: float = 0.0
+    #: Its claims to floating IPs (network/election.py).
+    claims: bytes = b""
 
 
-def own_facts(*, is_manager: bool, booted_at: float = 0.0) -> bytes:
+def own_facts(*, is_manager: bool, booted_at: float = 0.0, claims: bytes = b"") -> bytes:
     return pack(
         Facts(
             format=FORMAT,
@@ -72,6 +74,7 @@ def own_facts(*, is_manager: bool, booted_at: float = 0.0) -> bytes:
             protocol_min=PROTOCOL,
             protocol_max=PROTOCOL,
             booted_at=booted_at,
+            claims=claims,
         )
     )
 
@@ -179,6 +182,8 @@ class NodeGossip:
         self._returning: set[NodeId] = set()  # silent ones whose daemons are back
         self._looked_around_at = -math.inf
         self.copied = Notifier()  # rings when this node's own identity runs twice
+        self.changed = Notifier()  # rings when a member's state or facts change
+        self._claims = b""
 
     @property
     def members(self) -> Mapping[MemberId, MemberView]:
@@ -212,7 +217,15 @@ class NodeGossip:
         self._begun.set()
 
     def _facts(self) -> bytes:
-        return own_facts(is_manager=self._is_manager, booted_at=self._booted_at)
+        return own_facts(
+            is_manager=self._is_manager, booted_at=self._booted_at, claims=self._claims
+        )
+
+    def set_claims(self, claims: bytes) -> None:
+        """Tell the others of this node's claims to floating IPs, if they have changed."""
+        before, self._claims = self._claims, claims
+        if claims != before and self._gossip is not None:
+            self._gossip.set_facts(self._facts())
 
     def set_known(self, nodes: Iterable[NodeView]) -> None:
         """These are the cluster's nodes, whatever gossip thinks of them."""
@@ -346,6 +359,7 @@ class NodeGossip:
         node = NodeId(transition.member)
         if transition.reason is Reason.COPIED and node == self._node:
             self.copied.ring()
+        self.changed.ring()
         self._look_at_clock(node)
         if transition.after in (State.SUSPECT, State.DEAD):
             self._suspect(node)
@@ -493,6 +507,14 @@ class NodeGossip:
             # Its tasks have ended. It is not a daemon that restarts, but its farewell was lost.
             return Reach.SILENT
         return verdict
+
+    async def answers(self, node: NodeId, within: float) -> bool:
+        """Whether the daemon of *node* answers one ping. No verdict of gossip follows from it."""
+        view = self.members.get(MemberId(node))
+        if view is None or self._gossip is None or not self._running.is_set():
+            return False
+        outcome = await self._gossip.confirm(MemberId(node), view.address, timeout=within)
+        return outcome is Reachability.ALIVE
 
     def look_at(self, node: NodeId) -> None:
         """Have gossip ask *node* at once: there is a sign that it is gone, or back."""

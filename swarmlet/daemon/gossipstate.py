@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.api.backend import Member, MemberNews, Setting, UserNews
+from swarmlet.api.backend import FloatingIpState, Member, MemberNews, Setting, UserNews
 from swarmlet.daemon.gossip import News, read_facts
 from swarmlet.daemon.node import Node
 from swarmlet.manager.errors import Unavailable
@@ -19,6 +19,7 @@ from swarmlet.swim.events import Conflict
 from swarmlet.swim.messages import MemberId, ShortId, State, UserEvent, short_id
 from swarmlet.swim.settings import BOUNDS, write_setting
 from swarmlet.swim.views import MemberView
+lazy from swarmlet.daemon.floatingips import is_in_use, states_of
 
 
 class NodeGossipState:
@@ -62,6 +63,15 @@ class NodeGossipState:
             protocols=(facts.protocol_min, facts.protocol_max) if facts is not None else (0, 0),
             conflict=other,
         )
+
+    def floating_ips(self) -> Sequence[FloatingIpState]:
+        node = self._node
+        if node is None or not node.floating_ips:
+            return ()
+        return states_of(node.floating_ips, node.gossip, node.name_of)
+
+    async def probe_address(self, address: str) -> bool | None:
+        return await trio.to_thread.run_sync(is_in_use, address)
 
     def settings(self) -> Sequence[Setting]:
         if self._node is None:

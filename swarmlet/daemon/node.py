@@ -22,7 +22,7 @@ from swarmlet import VERSION
 from swarmlet.agent.agent import Agent
 from swarmlet.agent.images import serve_blobs
 from swarmlet.cluster.assignment import Assignment
-from swarmlet.cluster.session import BlobRequest, CloneNotice, ManagerView, Welcome
+from swarmlet.cluster.session import BlobRequest, CloneNotice, FloatingView, ManagerView, Welcome
 from swarmlet.cluster.state import SCHEMA, ClusterState
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever, who_may
 from swarmlet.daemon.clonednode import CloneDetector
@@ -75,6 +75,7 @@ from swarmlet.util.codec import BadMessage
 from swarmlet.util.hostmemory import memory_bytes
 lazy from swarmlet.daemon.backuptimer import BackupTimer
 lazy from swarmlet.daemon.enrolment import ManagerEnrolment
+lazy from swarmlet.daemon.floatingips import FloatingIps
 lazy from swarmlet.daemon.imagepinning import ImagePinner
 lazy from swarmlet.daemon.manager import Manager
 
@@ -180,6 +181,7 @@ class Node:
             boundary=boundary,
         )
         self._nursery: trio.Nursery | None = None
+        self._floating: FloatingIps | None = None  # once the swarm has one
         self._images = images
         self.pinner: ImagePinner | None = None  # on a manager
         self.renewer = Renewer(
@@ -282,6 +284,12 @@ class Node:
     def managers(self) -> tuple[ManagerView, ...]:
         cluster = self.agent.cluster()
         return cluster.managers if cluster is not None else ()
+
+    @property
+    def floating_ips(self) -> tuple[str, ...]:
+        """Those of the swarm, whoever holds them."""
+        cluster = self.agent.cluster()
+        return cluster.floating.addresses if cluster is not None and cluster.floating else ()
 
     @property
     def credentials(self) -> Credentials:
@@ -398,7 +406,7 @@ class Node:
                     address = present_address(name, toward)
             except OSError, ValueError:
                 continue  # no route just now: the old address is the best guess
-            if address != self._membership.advertise:
+            if address != self._membership.advertise and address not in self.floating_ips:
                 await self._move(address)
 
     async def _move(self, address: str) -> None:
@@ -430,6 +438,8 @@ class Node:
 
     async def stop(self, *, back_in: float) -> None:
         """End in order: leadership goes to another, the leader learns how long we are away."""
+        if self._floating is not None:
+            self._floating.end(back_in=back_in)
         if self.manager is not None:
             await self.manager.stop()
         await self.agent.link.farewell(back_in)
@@ -440,6 +450,8 @@ class Node:
 
         The tasks have others in their places elsewhere, however long they take to end here.
         """
+        if self._floating is not None:
+            self._floating.end()
         await self.clones.look()
         if self.clones.has_lost:
             return  # the others would take its farewell for the original's
@@ -533,6 +545,7 @@ class Node:
     def _assigned(self, assignment: Assignment) -> None:
         self._look_at_role()
         cluster = self.agent.cluster()
+        self._assign_floating(cluster.floating if cluster is not None else None)
         if cluster is None:
             return
         # The managers to ask first if the journal is lost: those of the join may be gone.
@@ -551,6 +564,18 @@ class Node:
             self.transport.recheck()
         if cluster.trust is not None:
             self._roots.follow(cluster.trust)
+
+    def _assign_floating(self, view: FloatingView | None) -> None:
+        if view is not None and self._floating is None and self._nursery is not None:
+            self._floating = FloatingIps(
+                self.id,
+                self.gossip,
+                is_member=lambda node: node in self._may,
+                shuts_down=lambda: self._network.surroundings.view.shuts_down,
+            )
+            self._nursery.start_soon(self._boundary.keep_up, self._floating.run)
+        if self._floating is not None:
+            self._floating.assign(view)
 
     def _look_at_role(self) -> None:
         """Get the certificate of the role that the store wants of this node."""

@@ -25,6 +25,7 @@ from swarmlet.cluster.session import (
     TaskAssignment,
 )
 from swarmlet.cluster.state import ClusterState
+from swarmlet.manager import floatingips
 from swarmlet.manager.assignmentdiffs import (
     EMPTY,
     AssignmentDiff,
@@ -465,6 +466,7 @@ class Assignments:
             trust=trust_view(cluster),
             encrypt_networks=cluster.spec.encrypt_networks,
             tunnel_keys_known=cluster.tunnel_keys_known,
+            floating=floatingips.view_of(self._state),
         )
         return {**cluster_items(view, self._images), **self._node_items(), **self._volume_items()}
 

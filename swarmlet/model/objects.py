@@ -54,11 +54,17 @@ class Table(enum.StrEnum):
     BINDING = "binding"
     BACKUP_SCHEDULE = "backup_schedule"
     VOLUME = "volume"
+    FLOATING_IP = "floating_ip"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
 #: cannot apply their changes, so they are used once all managers know them (manager/levels.py).
-SINCE: Final[Mapping[Table, int]] = {Table.BINDING: 25, Table.BACKUP_SCHEDULE: 25, Table.VOLUME: 25}
+SINCE: Final[Mapping[Table, int]] = {
+    Table.BINDING: 25,
+    Table.BACKUP_SCHEDULE: 25,
+    Table.VOLUME: 25,
+    Table.FLOATING_IP: 25,
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -629,6 +635,18 @@ class ReplicatedVolume:
     moving_to: NodeId = NodeId("")  # where a user has asked for the writer to be
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FloatingIp:
+    """An address that one node of its LAN holds at a time. Which one is not stored."""
+
+    table: ClassVar[Table] = Table.FLOATING_IP
+
+    id: str  # the address, in its shortest form
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+
+
 Object: TypeAlias = (
     Cluster
     | Node
@@ -644,5 +662,6 @@ Object: TypeAlias = (
     | ContainerEndpoint
     | Binding
     | BackupSchedule
+    | FloatingIp
     | ReplicatedVolume
 )

@@ -6,6 +6,7 @@ needs.py        what the assignment and the local containers need, which topolog
 assigned.py     what the engine must know of the assignment, as plain values
 encryption.py   WireGuard for encrypted networks, with the keys of tunnelkeys.py
 nattunnel.py    the tunnel to nodes behind NAT, which natpeers.py chooses
+election.py     which node holds a floating IP; daemon/floatingips.py carries that out
 pathmtu.py      the largest packet that reaches each node
 ipv6proxy.py    published ports for IPv6 clients; reservations.py keeps other programs off ports
 host.py         the ports and addresses that the host uses itself, with interfaces.py

@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.api.backend import Member, MemberNews, Setting, UserNews
+from swarmlet.api.backend import FloatingIpState, Member, MemberNews, Setting, UserNews
 from swarmlet.model import NodeId
 from swarmlet.swim.messages import MemberId, UserEvent, short_id
 from tests.api.fakecluster import NAMES, NOW
@@ -58,6 +58,12 @@ class FakeGossipState:
                 await send.send(news)
         with receive:
             yield receive
+
+    def floating_ips(self) -> list[FloatingIpState]:
+        return []
+
+    async def probe_address(self, address: str) -> bool | None:
+        return None
 
     def broadcast(self, name: str, payload: bytes) -> None:
         clock = len(self.told) + 1

@@ -28,7 +28,7 @@ def test_a_node_says_its_role_its_release_and_what_it_speaks() -> None:
 def test_older_and_newer_nodes_are_understood() -> None:
     older = read_facts(msgpack.packb([1, True]))
     assert older == Facts(format=1, is_manager=True)
-    newer = read_facts(msgpack.packb([2, False, "9.0.0", 3, 5, 0.0, {"what": "is that"}]))
+    newer = read_facts(msgpack.packb([2, False, "9.0.0", 3, 5, 0.0, b"", {"what": "is that"}]))
     assert newer is not None
     assert (newer.protocol_min, newer.protocol_max) == (3, 5)
 

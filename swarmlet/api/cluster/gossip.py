@@ -22,20 +22,20 @@ from swarmlet.streams.addresses import format_address
 
 
 async def list_members(call: Call) -> Answer:
-    return json_response([_write_member(m) for m in _gossip_state(call).members()])
+    return json_response([_write_member(m) for m in gossip_state_of(call).members()])
 
 
 async def show_gossip(call: Call) -> Answer:
-    return json_response(dict(_gossip_state(call).counters()))
+    return json_response(dict(gossip_state_of(call).counters()))
 
 
 async def show_settings(call: Call) -> Answer:
-    settings = _gossip_state(call).settings()
+    settings = gossip_state_of(call).settings()
     return json_response([{"Knob": s.knob, "Value": s.value, "Origin": s.origin} for s in settings])
 
 
 async def monitor(call: Call) -> Answer:
-    gossip_state = _gossip_state(call)
+    gossip_state = gossip_state_of(call)
 
     async def produce(send: Send) -> None:
         async with gossip_state.watch() as stream:
@@ -50,13 +50,13 @@ async def broadcast(call: Call) -> Answer:
     name, payload = fields.text("Name"), fields.blob("Payload")
     fields.done()
     try:
-        _gossip_state(call).broadcast(name, payload)
+        gossip_state_of(call).broadcast(name, payload)
     except ValueError as exc:
         raise ApiError(400, str(exc)) from exc
     return Response(200)
 
 
-def _gossip_state(call: Call) -> GossipState:
+def gossip_state_of(call: Call) -> GossipState:
     """What gossip knows; raises ApiError where there is none."""
     here = call.node.status
     if here.state is LocalState.INACTIVE:
