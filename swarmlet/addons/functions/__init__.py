@@ -14,11 +14,11 @@ The life of a call
 
 The life of an asynchronous call
     queue.py has the managers keep it before the caller hears 202. Any gateway takes it, makes it,
-    tries again as spec.py (pure) says, and sends the answer to the callback.
+    tries again as spec.py (pure) says, and has callbacks.py send the answer.
 
 What always holds
     - /system needs a password, and knows only the secrets that are meant for functions.
-    - No callback goes to the gateway's own host unless the operator allows it (queue.py).
+    - No callback goes to the gateway's own host unless the operator allows it (callbacks.py).
     - A function is a service with a label (spec.py, pure); what is to be remembered is in its
       labels and in the swarm's configs. A lost gateway costs the calls on their way, nothing else.
     - Several gateways serve the same functions, one on each manager for instance.

@@ -159,7 +159,7 @@ class Gateway:
         if request.method != "POST":
             raise ApiError(405, "an asynchronous call is a POST")
         if callback := request.headers.get("x-callback-url", ""):
-            await self._queue.check_callback(callback)
+            await self._queue.callbacks.check(callback)
         await self._calls.look(self._calls.function(name))
         body = await request.body.read(BODY_BYTES_MAX)
         headers = self._forwarded(request)

@@ -1,128 +1,73 @@
 """Asynchronous calls: the managers store them until they are answered and their callback is sent.
 
 Each is a config of the swarm, so a majority of the managers has it before the caller is told 202.
-Its labels say whose call it is, and from when on a gateway may take it:
+That config is written once. Its labels say whose call it is, and how large:
 
     com.openfaas.call         the function
-    com.openfaas.call.due     seconds since 1970
+    com.openfaas.call.bytes   the size of its data
+
+What changes from try to try is in a second, small config, the call's lease:
+
+    com.openfaas.call.lease   the id of the call's config
+    com.openfaas.call.due     from when on a gateway may take the call, in seconds since 1970
     com.openfaas.call.tries   how often it was begun
 
-A gateway takes a call by putting off its time, which only one of them can, since a change names the
-version that it changes. If that gateway is lost, the call is due again for the others. So a call is
-made at least once, and may be made twice.
+Release 0.2.0 has the last two on the call itself, where they still count.
+
+A gateway takes a call by creating its lease or by putting off its time. Only one of them can, since
+names are unique and a change names the version that it changes. If that gateway is lost, the call
+is due again for the others. So a call is made at least once, and may be made twice.
 """
 
 from __future__ import annotations
 
 import base64
-import errno
 import logging
 import secrets
-import socket
 import time
 from collections import Counter
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from functools import partial
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
-from typing import Any, Final
+from dataclasses import replace
+from typing import Any
 
 import msgpack
 import trio
 
+from swarmlet.addons.functions.callbacks import CALLBACK_SECONDS, Callbacks, Outcome
 from swarmlet.addons.functions.errors import CallFailed, why_failed
 from swarmlet.addons.functions.invoker import Calls
 from swarmlet.addons.functions.spec import Retrying, annotations_of
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError, Refused
 from swarmlet.fields.errors import SpecError
-from swarmlet.files.tlskeys import default_context
 from swarmlet.http.exchange import Body, Headers, values_of
-from swarmlet.http.upstream import Broken, end_to_end
-from swarmlet.images.errors import ImageError
-from swarmlet.images.http import HttpClient, Origin, split_url
+from swarmlet.http.upstream import Broken
 from swarmlet.util.numerals import is_number
 from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 
-# Where the answer to an asynchronous call may be sent.
-#
-# Anybody may call a function and name a callback. Programs trust requests from their own host, and
-# link-local addresses lead to a cloud's metadata service, so the gateway posts to neither.
-
-
-#: Linux takes 0.0.0.0 for the host itself.
-THIS_NETWORK: Final = ip_network("0.0.0.0/8")
-#: Any port will do for asking the kernel about a route.
-DISCARD_PORT: Final = 9
-
-
-async def callback_addresses(allowed: Collection[str], origin: Origin) -> list[str]:
-    """Resolve *origin*, and return the addresses to connect to.
-
-    The operator's *allowed* hosts, each with or without a port, are not checked.
-
-    Raises:
-        CallFailed: One of them is of this host, or link-local.
-        OSError, UnicodeError: The name does not resolve.
-    """
-    rows = await trio.socket.getaddrinfo(origin.host, origin.port, type=socket.SOCK_STREAM)
-    addresses = [str(row[4][0]) for row in rows]
-    host = f"[{origin.host}]" if ":" in origin.host else origin.host
-    if host not in allowed and f"{host}:{origin.port}" not in allowed:
-        for address in addresses:
-            if is_local(ip_address(address)):
-                raise CallFailed(
-                    400,
-                    f"callbacks do not go to {host}, which is the gateway's own host or link-local;"
-                    f" `swarmlet function serve --allow-callback {host}:{origin.port}` allows it",
-                )
-    return addresses
-
-
-def is_local(address: IPv4Address | IPv6Address) -> bool:
-    """Whether *address* is loopback, link-local or one that this host has now."""
-    if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
-        address = address.ipv4_mapped
-    if address.is_loopback or address.is_link_local or address.is_unspecified:
-        return True
-    return address in THIS_NETWORK or _is_own(address)
-
-
-def _is_own(address: IPv4Address | IPv6Address) -> bool:
-    """Ask the kernel whether *address* is its own source. Connecting by UDP sends nothing."""
-    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            if family == socket.AF_INET:  # else a secondary address has the primary as its source
-                probe.bind((str(address), 0))
-            probe.connect((str(address), DISCARD_PORT))
-            return ip_address(probe.getsockname()[0]) == address
-    except OSError as exc:
-        if exc.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EADDRINUSE):
-            raise  # the kernel has not answered the question
-        return False
-
-
 CALL, DUE, TRIES = "com.openfaas.call", "com.openfaas.call.due", "com.openfaas.call.tries"
+BYTES, LEASE = "com.openfaas.call.bytes", "com.openfaas.call.lease"
+#: What the names of calls and of their leases begin with.
+PREFIX = "call-"
 #: Every release takes a config of 500 KiB, and the call has its headers.
 BODY_BYTES_MAX = 400 * 1024
-#: Calls that wait, in all: the managers hold them in memory.
-WAITING_MAX = 1000
+#: Calls that wait, in all, and their bytes: the managers hold them in memory and in their logs.
+#: One function may use half of what the others leave free.
+WAITING_MAX, WAITING_BYTES_MAX = 2000, 32 << 20
 #: Calls that this gateway makes at the same time, of all functions and of one.
 RUNNING_MAX, RUNNING_OF_ONE_MAX = 64, 16
 #: Of an answer that goes to a callback.
 ANSWER_BYTES_MAX = 10 << 20
+#: Memory for callbacks that are under way, and what each takes besides its answer. A callback
+#: that finds no room there keeps the slot of its call, so that the memory stays bounded.
+CALLBACKS_BYTES_MAX, CALLBACK_BYTES = 64 << 20, 64 << 10
 #: From one look for calls of lost gateways, and for those to be repeated, to the next.
 LOOK_SECONDS = 5.0
 #: Beyond a call's own time, until another gateway may take it.
 SPARE_SECONDS = 30.0
-CALLBACK_TRIES, CALLBACK_PAUSE = 5, 1.0
-#: For the name of a callback, while its caller waits.
-RESOLVE_SECONDS = 2.0
-#: Headers of a function's answer that would change how the request to its callback is sent.
-NOT_FOR_CALLBACKS = frozenset({"host", "content-length", "expect"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,46 +104,59 @@ class Waiting:
             return None
 
 
+@dataclass(frozen=True, slots=True)
+class _Entry:
+    """What a gateway knows of a waiting call without reading it."""
+
+    function: str
+    size: int
+    due: float = 0.0
+    tries: int = 0
+
+
 class Queue:
     """Keeps calls with the managers, and makes those that are due."""
 
     def __init__(self, daemon: Daemon, calls: Calls, allowed: Collection[str] = ()) -> None:
         """Callbacks may go to the *allowed* hosts although they are local."""
-        self._resolve = partial(callback_addresses, allowed)
+        self.callbacks = Callbacks(allowed)
         self._daemon = daemon
         self._calls = calls
-        self._due: dict[str, tuple[str, float]] = {}  # id of a config -> function, time
-        self._running: Counter[str] = Counter()
-        self._at_work: set[str] = set()
-        self._odd: set[str] = set()  # configs that are no calls
+        self._entries: dict[str, _Entry] = {}  # by the id of the call's config
+        self._adding: dict[str, _Entry] = {}  # those that the managers have not confirmed yet
+        self._at_work: set[str] = set()  # being made, or their callback is being sent
+        self._slots: dict[str, str] = {}  # the function of each call that holds a slot
+        self._callback_bytes = 0
+        self._odd: set[str] = set()  # configs that are not calls
         self._bell = trio.Event()
-
-    async def check_callback(self, url: str) -> None:
-        """Raise CallFailed if no answer would be sent to *url*, so that the caller learns of it.
-
-        A name that does not resolve now passes: each connection is checked again.
-        """
-        try:
-            origin, _ = split_url(url)
-        except ImageError as exc:
-            raise CallFailed(400, f"X-Callback-Url: {exc}") from None
-        with suppress(OSError, UnicodeError), trio.move_on_after(RESOLVE_SECONDS):
-            await self._resolve(origin)
 
     async def add(self, call: Waiting) -> str:
         """Keep *call*, and return its id. Raises CallFailed, ClientError."""
-        if len(self._due) >= WAITING_MAX:
-            raise CallFailed(429, f"{WAITING_MAX} calls are waiting already; try again later")
-        id_ = secrets.token_hex(16)
+        id_, data = secrets.token_hex(16), call.pack()
+        entry = _Entry(call.function, len(data))
+        self._check_share(entry)
         document = {
-            "Name": f"call-{id_}",
-            "Labels": {CALL: call.function, DUE: "0", TRIES: "0"},
-            "Data": base64.b64encode(call.pack()).decode(),
+            "Name": PREFIX + id_,
+            "Labels": {CALL: call.function, BYTES: str(len(data)), DUE: "0", TRIES: "0"},
+            "Data": base64.b64encode(data).decode(),
         }
-        made = await self._daemon.ask("POST", "/configs/create", document)
-        self._due[made["ID"]] = call.function, 0.0
+        self._adding[id_] = entry
+        try:
+            made = await self._daemon.ask("POST", "/configs/create", document)
+        finally:
+            del self._adding[id_]
+        self._entries[made["ID"]] = entry
         self._ring()
         return call.given_id or id_
+
+    def _check_share(self, new: _Entry) -> None:
+        """Raise CallFailed unless the queue has room for *new* and its function's calls twice."""
+        waiting = (new, *self._entries.values(), *self._adding.values())
+        own = [entry for entry in waiting if entry.function == new.function]
+        counted = (*waiting, *own)
+        if len(counted) > WAITING_MAX or sum(entry.size for entry in counted) > WAITING_BYTES_MAX:
+            text = f"the queue has no room for more calls of {new.function}; try again later"
+            raise CallFailed(429, text)
 
     def _ring(self) -> None:
         self._bell.set()
@@ -212,91 +170,141 @@ class Queue:
                 if trio.current_time() - looked_at >= LOOK_SECONDS:
                     await self._look()
                     looked_at = trio.current_time()
-                now = time.time()
-                for config, (function, due) in tuple(self._due.items()):
-                    if due <= now and config not in self._at_work and self._has_room(function):
+                now, running = time.time(), Counter(self._slots.values())
+                for config, entry in self._entries.items():
+                    if len(self._slots) >= RUNNING_MAX:
+                        break
+                    is_due = entry.due <= now and config not in self._at_work
+                    if is_due and running[entry.function] < RUNNING_OF_ONE_MAX:
                         self._at_work.add(config)
-                        self._running[function] += 1
-                        nursery.start_soon(self._make, config, function)
-                pauses = [due - now for _, due in self._due.values() if due > now]
+                        self._slots[config] = entry.function
+                        running[entry.function] += 1
+                        nursery.start_soon(self._make, config, entry)
+                pauses = [entry.due - now for entry in self._entries.values() if entry.due > now]
                 with trio.move_on_after(min([LOOK_SECONDS, *pauses])):
                     await self._bell.wait()
 
-    def _has_room(self, function: str) -> bool:
-        return len(self._at_work) < RUNNING_MAX and self._running[function] < RUNNING_OF_ONE_MAX
-
     async def _look(self) -> None:
-        """Learn which calls all gateways have taken in."""
-        before = set(self._due)
+        """Learn which calls all gateways have taken in, and remove leases that have no call."""
+        before = set(self._entries)
         try:
-            found = await self._daemon.ask("GET", "/configs", filters={"label": [CALL]}, brief=True)
+            filters = {"name": [PREFIX]}
+            found = await self._daemon.ask("GET", "/configs", filters=filters, brief=True)
+            labels = {config["ID"]: config["Spec"]["Labels"] for config in found}
+            leases = {of[LEASE]: of for of in labels.values() if LEASE in of}
+            entries = {
+                id_: _with_progress(_Entry(of[CALL], _number(of, BYTES)), of, leases.get(id_, {}))
+                for id_, of in labels.items()
+                if CALL in of and id_ not in self._odd
+            }
+            added = {id_: entry for id_, entry in self._entries.items() if id_ not in before}
+            self._entries = entries | added
+            for id_, of in labels.items():
+                if LEASE in of and of[LEASE] not in labels:
+                    await self._remove(f"/configs/{id_}")
         except ClientError as exc:
             logger.warning("calls not looked for: %s", exc)
-            return
-        added = {id_: of for id_, of in self._due.items() if id_ not in before}
-        calls = {config["ID"]: _due_of(config) for config in found if config["ID"] not in self._odd}
-        self._due = {id_: call for id_, call in calls.items() if call is not None} | added
 
-    async def _make(self, config: str, function: str) -> None:
+    async def _make(self, config: str, entry: _Entry) -> None:
         try:
-            await self._take(config)
+            await self._take(config, entry)
         except ClientError as exc:  # the managers have it, and it will be due again
-            logger.warning("call put off function=%s: %s", function, exc)
-            if config in self._due:
-                _, due = self._due[config]
-                self._due[config] = function, max(due, time.time() + LOOK_SECONDS)
+            if not (isinstance(exc, Refused) and (exc.status in (404, 409) or exc.is_overtaken)):
+                logger.warning("call put off function=%s: %s", entry.function, exc)
+            if (known := self._entries.get(config)) is not None:
+                due = max(known.due, time.time() + LOOK_SECONDS)
+                self._entries[config] = replace(known, due=due)
         except Exception as exc:  # a bug, which stays with this call
-            logger.error("call failed function=%s", function, exc_info=exc)
+            logger.error("call failed function=%s", entry.function, exc_info=exc)
             self._odd.add(config)
-            self._due.pop(config, None)
+            self._entries.pop(config, None)
         finally:
             self._at_work.discard(config)
-            self._running[function] -= 1
+            self._slots.pop(config, None)
             self._ring()
 
-    async def _take(self, config: str) -> None:
-        """Make the call, if no other gateway has it."""
-        try:
-            kept = await self._daemon.ask("GET", f"/configs/{config}")
-            found, call = _due_of(kept), Waiting.unpack(kept["Spec"]["Data"])
-            if found is None or call is None:
-                logger.warning("config is not a call, whatever its labels say id=%s", config)
-                self._odd.add(config)
-                self._due.pop(config, None)
-                return
-            if found[1] > time.time():
-                self._due[config] = found
-                return
-            tries = int(kept["Spec"]["Labels"][TRIES]) + 1
-            await self._put_off(kept, self._calls.seconds + SPARE_SECONDS, tries)
-        except Refused as exc:
-            if exc.status != 404 and not exc.is_overtaken:
-                raise
-            self._due.pop(config, None)  # another one has it
+    async def _take(self, config: str, entry: _Entry) -> None:
+        """Make the call. Raises Refused if another gateway was first, or has made it already."""
+        lease = await self._read_lease(config)
+        entry = _with_progress(entry, lease["Spec"]["Labels"] if lease else {})
+        if entry.due > time.time():
+            self._entries[config] = entry
             return
-        id_ = call.given_id or kept["Spec"]["Name"].removeprefix("call-")
+        entry = replace(entry, tries=entry.tries + 1)
+        await self._put_off(config, entry, self._calls.seconds + SPARE_SECONDS, lease)
         began = trio.current_time()
+        # Read after the lease is taken: the last gateway has removed the call before its lease.
+        spec = (await self._daemon.ask("GET", f"/configs/{config}"))["Spec"]
+        if (call := Waiting.unpack(spec["Data"])) is None:
+            logger.warning("config is not a call, whatever its labels say id=%s", config)
+            self._odd.add(config)
+            self._entries.pop(config, None)
+            await self._remove(_lease_path(config))
+            return
+        id_, asked_at = call.given_id or spec["Name"].removeprefix(PREFIX), trio.current_time()
         status, headers, body = await self._ask(call, id_)
-        seconds = trio.current_time() - began
-        pause = self._retrying(call.function).pause_after(status, tries)
-        logger.info("call made function=%s status=%d tries=%d", call.function, status, tries)
+        outcome = Outcome(call.function, id_, trio.current_time() - asked_at, status, headers, body)
+        pause = self._retrying(call.function).pause_after(status, entry.tries)
+        logger.info("call made function=%s status=%d tries=%d", call.function, status, entry.tries)
         if pause is not None:
-            kept = await self._daemon.ask("GET", f"/configs/{config}")
-            await self._put_off(kept, pause, tries)
+            await self._put_off(config, entry, pause, await self._read_lease(config))
             return
         if call.callback:
-            await self._tell(call, id_, status, seconds, headers, body)
-        await self._daemon.ask("DELETE", f"/configs/{config}")
-        self._due.pop(config, None)
+            if trio.current_time() + CALLBACK_SECONDS > began + self._calls.seconds + SPARE_SECONDS:
+                with suppress(ClientError):  # then another gateway may make the call again
+                    await self._put_off(
+                        config,
+                        entry,
+                        CALLBACK_SECONDS + LOOK_SECONDS,
+                        await self._read_lease(config),
+                    )
+            await self._call_back(config, call.callback, outcome)
+        await self._remove(f"/configs/{config}")
+        self._entries.pop(config, None)
+        await self._remove(_lease_path(config))
 
-    async def _put_off(self, kept: dict[str, Any], seconds: float, tries: int) -> None:
-        """Nobody is to make the call for so long."""
-        spec, id_ = kept["Spec"], kept["ID"]
+    async def _call_back(self, config: str, url: str, outcome: Outcome) -> None:
+        """A receiver that never answers must not hold up other calls, so this frees the slot."""
+        size = len(outcome.body) + CALLBACK_BYTES
+        self._callback_bytes += size
+        try:
+            if self._callback_bytes <= CALLBACKS_BYTES_MAX:
+                del self._slots[config]
+                self._ring()
+            await self.callbacks.send(url, outcome)
+        finally:
+            self._callback_bytes -= size
+
+    async def _read_lease(self, config: str) -> Any:
+        """None if the call was never begun."""
+        try:
+            return await self._daemon.ask("GET", _lease_path(config))
+        except Refused as exc:
+            if exc.status != 404:
+                raise
+            return None
+
+    async def _put_off(self, config: str, entry: _Entry, seconds: float, lease: Any) -> None:
+        """No gateway is to make the call for so long. Raises Refused if *lease* is outdated."""
         due = time.time() + seconds
-        spec["Labels"] |= {DUE: f"{due:.3f}", TRIES: str(tries)}
-        path, version = f"/configs/{id_}/update", kept["Version"]["Index"]
-        await self._daemon.ask("POST", path, spec, version=version)
-        self._due[id_] = spec["Labels"][CALL], due
+        spec = {
+            "Name": _lease_name(config),
+            "Labels": {LEASE: config, DUE: f"{due:.3f}", TRIES: str(entry.tries)},
+            "Data": base64.b64encode(b"-").decode(),  # a config cannot be empty
+        }
+        if lease is None:
+            await self._daemon.ask("POST", "/configs/create", spec)
+        else:
+            path, version = f"/configs/{lease['ID']}/update", lease["Version"]["Index"]
+            await self._daemon.ask("POST", path, spec, version=version)
+        self._entries[config] = replace(entry, due=due)
+
+    async def _remove(self, path: str) -> None:
+        try:
+            await self._daemon.ask("DELETE", path)
+        except Refused as exc:
+            if exc.status != 404:
+                raise
 
     def _retrying(self, name: str) -> Retrying:
         function = self._calls.functions.get(name)
@@ -332,50 +340,25 @@ class Queue:
                 status, text = why_failed(call.function, exc)
         return status, (), text.encode()
 
-    async def _tell(
-        self, call: Waiting, id_: str, status: int, seconds: float, headers: Headers, body: bytes
-    ) -> None:
-        """Send the answer to the call's callback."""
-        answered = {
-            name.lower(): ", ".join(values_of(headers, name.lower()))
-            for name, _ in end_to_end(headers)
-            if name.lower() not in NOT_FOR_CALLBACKS
-        }
-        sent: Mapping[str, str] = {
-            "content-type": "text/plain",
-            **{name: value for name, value in answered.items() if value.isascii()},
-            "x-call-id": id_,
-            "x-duration-seconds": f"{seconds:.6f}",
-            "x-function-name": call.function,
-            "x-function-status": str(status),
-        }
-        client = HttpClient(
-            lambda _: default_context(), advice="correct it there", resolve=self._resolve
-        )
-        try:
-            for number in range(CALLBACK_TRIES):
-                try:
-                    async with client.request("POST", call.callback, sent, body) as answer:
-                        if answer.status < 500:
-                            return
-                        reason = f"status {answer.status}"
-                except CallFailed as exc:
-                    reason = str(exc)
-                    break
-                except ImageError as exc:
-                    reason = str(exc)
-                await trio.sleep(CALLBACK_PAUSE * 2**number)
-            logger.warning("callback given up function=%s call=%s: %s", call.function, id_, reason)
-        finally:
-            await client.aclose()
+
+def _lease_name(config: str) -> str:
+    return f"{PREFIX}lease-{config}"
 
 
-def _due_of(config: Mapping[str, Any]) -> tuple[str, float] | None:
-    """Return whose call it is, and when it is due; None if its labels are not ours."""
-    labels = config["Spec"]["Labels"]
-    if not is_number(labels.get(TRIES, "")):
-        return None
-    try:
-        return labels[CALL], float(labels[DUE])
-    except KeyError, ValueError:
-        return None
+def _lease_path(config: str) -> str:
+    return f"/configs/{_lease_name(config)}"
+
+
+def _number(labels: Mapping[str, str], key: str) -> int:
+    """A label's value; 0 if it is missing or not a number."""
+    text = labels.get(key, "")
+    return int(text) if is_number(text) else 0
+
+
+def _with_progress(entry: _Entry, *labelled: Mapping[str, str]) -> _Entry:
+    """Return *entry* with the latest time and the most tries that any of these labels name."""
+    for labels in labelled:
+        with suppress(KeyError, ValueError):
+            entry = replace(entry, due=max(entry.due, float(labels[DUE])))
+        entry = replace(entry, tries=max(entry.tries, _number(labels, TRIES)))
+    return entry

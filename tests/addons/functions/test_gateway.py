@@ -147,7 +147,7 @@ async def test_a_call_for_later_pauses_while_the_daemon_is_away(nursery: trio.Nu
     await queue.add(Waiting("web", "POST", "/", (), b""))
     nursery.start_soon(queue.work)
     await wait_all_tasks_blocked()
-    assert asked == ["/configs", "/configs/1"]
+    assert asked == ["/configs", "/configs/call-lease-1"]
 
 
 @pytest.mark.parametrize("name", ["a", "b"], ids=["of one", "of several"])
