@@ -11,6 +11,7 @@ The life of a task
        filters.py allows; or it says in words why there is none, which `service ps` shows. A replica
        stays on the node that has its data (bindings.py), and so does a pinned one
        (stickynodes.py). On mixed processors its image counts, too (imageplatforms.py).
+       A task with a replicated volume runs where replication.py has put that volume's writer.
     3. changes.py makes a guarded change of each decision; allocator.py gives the task its addresses
        in the same change. Raft agrees on it.
     4. assignments.py works out what that means for each node, and dispatcher.py tells the nodes
@@ -49,7 +50,7 @@ The map
                       networks, imagepins, autolock, lookup
     orchestration     orchestrator slots jobs updater updateorder losthosts reaper autoscaling
     scheduling        scheduler filters ranking constraints bindings stickynodes imageplatforms
-                      volumemoves
+    volumes           replication volumecopies volumeoptions volumerequests; plain ones: volumemoves
     allocation        allocator addresses ports subnets hostconflicts encryption
     dispatch          dispatcher sessions assignments assignmentitems assignmentdiffs nodetasks
                       draining imagecopies logretention
@@ -63,5 +64,5 @@ Where we differ from swarmkit
     - Being DOWN is confirmed by third parties, and takes four seconds, not forty.
     - Task states that pass are not replicated: a swarm at rest has a log at rest.
 
-What is left out: stacks, generic resources, volumes that the cluster moves.
+What is left out: stacks, generic resources.
 """

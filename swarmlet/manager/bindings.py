@@ -89,7 +89,10 @@ class Bindings:
         """Return the nodes where a replica would mount abandoned volumes, with their names."""
         if not self._with_abandoned or service.spec.offline is OfflinePolicy.MOVE:
             return {}
-        own, mounted = self._stored(service, slot), _fixed_names(local_volumes(service.spec))
+        own, mounted = (
+            self._stored(service, slot),
+            _fixed_names(local_volumes(service.spec, service.replicated)),
+        )
         found = {}
         for row in self._with_abandoned:
             names = set(row.volumes) if row is own else mounted.intersection(row.volumes)
@@ -139,7 +142,7 @@ class Bindings:
         """
         spec, nodes = service.spec, self._state.nodes
         is_single = spec.is_job or spec.mode == Replicated(1)
-        for mount in sorted(local_volumes(spec), key=is_claim, reverse=True):
+        for mount in sorted(local_volumes(spec, service.replicated), key=is_claim, reverse=True):
             if not _fixed_names([mount]) or not (is_single or is_claim(mount)):
                 continue
             active, others = self._holders(mount.source, service, with_own=is_claim(mount))
@@ -187,7 +190,7 @@ class Bindings:
     def _users(self) -> dict[str, list[Service]]:
         found: dict[str, list[Service]] = {}
         for service in filter(is_bound, self._state.services.values()):
-            for name in _fixed_names(data_volumes(service.spec)):
+            for name in _fixed_names(data_volumes(service.spec, service.replicated)):
                 found.setdefault(name, []).append(service)
         return found
 
@@ -246,7 +249,9 @@ def _binding(
     """Without *volumes* from the node, they are named as in the spec."""
     row = view.state.nodes.get(node)
     known = (one.hostname for one in view.state.bindings.values() if one.node == node)
-    in_spec = (mount.source or mount.target for mount in data_volumes(service.spec))
+    in_spec = (
+        mount.source or mount.target for mount in data_volumes(service.spec, service.replicated)
+    )
     return Binding(
         id=binding_id(service.spec.name, slot),
         service=service.spec.name,
@@ -484,7 +489,8 @@ def _judge_services(view: View) -> Iterator[Store]:
         for replica in replicas
         if replica.volumes == () and (task := state.tasks.get(replica.task)) and is_wanted(task)
         if (service := state.services.get(task.service)) and service.id not in local
-        if task.spec_version == service.spec_version and data_volumes(service.spec)
+        if task.spec_version == service.spec_version
+        and data_volumes(service.spec, service.replicated)
     }
     for service in state.services.values():
         verdict = service.has_local_volumes

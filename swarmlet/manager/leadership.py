@@ -30,11 +30,12 @@ from swarmlet.manager import (
     levels,
     orchestrator,
     reaper,
+    replication,
     rootrotation,
     scheduler,
 )
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.changes import changes_of
+from swarmlet.manager.changes import changes_of, new_id
 from swarmlet.manager.clock import ClusterTime, newest_stamp, restamped
 from swarmlet.manager.clustersteps import Step
 from swarmlet.manager.debounce import Debounce
@@ -164,6 +165,7 @@ class Leadership:
             bindings.record,  # first: the reaper forgets the tasks that confirm a node's report
             reaper.reap_in_steps,
             orchestrator.reconcile_in_steps,
+            self._replicate,  # between these two, so that one look is enough for a failover
             self._schedule,
             scheduler.connect_nodes,  # last: a new node must not take a replica's address
         )
@@ -263,6 +265,9 @@ class Leadership:
         for text in sorted(refused - self._refused.get(who, set())):
             logger.warning("allocation refused reason=%s", text)
         self._refused[who] = refused
+
+    def _replicate(self, view: View, attempt: Attempt, task_index: TaskIndex) -> Steps[Decisions]:
+        return replication.reconcile(view, attempt, task_index, partial(new_id, self.rng))
 
     def _schedule(self, view: View, attempt: Attempt, task_index: TaskIndex) -> Steps[Decisions]:
         decisions, explanations = yield from scheduler.schedule_in_steps(

@@ -15,7 +15,7 @@ from itertools import chain
 from typing import TypeAlias
 
 from swarmlet.cluster.state import ClusterState, by_service
-from swarmlet.manager.bindings import Bindings, stale_text, waiting_text
+from swarmlet.manager.bindings import WAITS, Bindings, stale_text, waiting_text
 from swarmlet.manager.constraints import NodeIndex, may_keep
 from swarmlet.manager.decisions import (
     Attempt,
@@ -46,6 +46,7 @@ from swarmlet.manager.filters import (
 )
 from swarmlet.manager.hostconflicts import ports_in_use, swarm_ports, unreserved_first
 from swarmlet.manager.ranking import FAILURES_MAX, FAILURES_WINDOW, Candidates, Pool, Present
+from swarmlet.manager.replication import Mounts
 from swarmlet.manager.stickynodes import (
     Home,
     former_homes,
@@ -250,7 +251,10 @@ def _place(
     if service is None:
         return None  # the orchestrator retires it
     # Asked again here: a task that was placed a moment ago may have a volume that this one shares.
-    if binding := placer.bindings.find(service, task.slot, siblings):
+    binding = placer.bindings.find(service, task.slot, siblings)
+    if replicated := placer.mounts.names_of(service, task):
+        return placer.at_writer(task, replicated, binding)
+    if binding:
         return placer.at_binding(task, binding)
     stale = {} if task.only_node else placer.bindings.stale_copies(service, task.slot)
     may_return = home is not None and not is_bound(service) and home.node not in stale
@@ -298,6 +302,7 @@ class _Placer:
         self._view = view
         self._loads = loads
         self.bindings = Bindings(view)
+        self.mounts = Mounts(view)
         #: The slots that are to try other nodes.
         self._failing = {
             (version_id(task), task.slot) for task in waiting if task.attempt >= TRIES_BEFORE_MOVING
@@ -429,6 +434,21 @@ class _Placer:
         load.take(version)
         self._candidates.pop(task.service, None)  # its heap does not know of this task
         return self.settle(task, load, version)
+
+    def at_writer(
+        self, task: Task, names: list[str], binding: Binding | None
+    ) -> Place | str | None:
+        """Put *task* on the node that can mount its replicated volumes, or say why it waits."""
+        if binding is not None and not self._view.is_up(binding.node):
+            return self.at_binding(task, binding)
+        if waits := self.mounts.why_waiting(names):
+            return waits
+        writer, name = self.mounts.volumes[names[0]].writer, self.mounts.storage.name
+        needed = binding.node if binding is not None else task.only_node or writer
+        if needed != writer:
+            return f"{WAITS} {names[0]} on node {name(writer)} (the task needs node {name(needed)})"
+        on_writer = Binding(id="", node=writer, hostname=name(writer), volumes=tuple(names))
+        return self.at_binding(task, binding or on_writer)
 
     @cached_property
     def _stopping_on(self) -> set[NodeId]:

@@ -60,7 +60,11 @@ def has_home(service: Service | None) -> bool:
     """Whether its slots are pinned, or use volumes that other nodes do not have."""
     if service is None or not has_slots(service):
         return False
-    return is_pinned(service) or is_bound(service) or bool(local_volumes(service.spec))
+    return (
+        is_pinned(service)
+        or is_bound(service)
+        or bool(local_volumes(service.spec, service.replicated))
+    )
 
 
 def told_replicas(view: View, names: Container[str]) -> dict[str, list[tuple[NodeId, Replica]]]:

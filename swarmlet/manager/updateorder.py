@@ -13,7 +13,7 @@ from swarmlet.model import (
     UpdateOrder,
     UpdatePhase,
 )
-from swarmlet.model.localvolumes import writes_local_data
+from swarmlet.model.localvolumes import has_replicated_volumes, writes_local_data
 
 
 def config_of(service: Service) -> UpdateConfig:
@@ -28,7 +28,9 @@ def order_of(service: Service, config: UpdateConfig) -> UpdateOrder:
     Nor where both tasks would write to one volume, nor where a pinned task and its successor may
     not both fit on their node, nor where a global service is limited to one task a node.
     """
-    if config.order is UpdateOrder.STOP_FIRST or writes_local_data(service):
+    if config.order is UpdateOrder.STOP_FIRST:
+        return UpdateOrder.STOP_FIRST
+    if writes_local_data(service) or has_replicated_volumes(service):
         return UpdateOrder.STOP_FIRST
     task = service.spec.task
     needs_room = task.reserved != Resources() or task.placement.max_replicas_per_node

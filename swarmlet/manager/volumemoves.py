@@ -73,7 +73,9 @@ def check(view: View, move: Move) -> None:
         name, follows = service.spec.name, (service.spec.name, task.slot) in slots
         if follows and service.spec.is_job:
             raise BadRequest(f"job {name} uses volume {move.volume}: wait until it has ended")
-        if not follows and any(one.source == move.volume for one in local_volumes(service.spec)):
+        if not follows and any(
+            one.source == move.volume for one in local_volumes(service.spec, service.replicated)
+        ):
             raise BadRequest(
                 f"service {name} uses volume {move.volume} but is not bound to it, so it would not "
                 "follow: it is global, only reads, has `--offline move`, or is still starting"
@@ -92,7 +94,9 @@ def _check_replica(state: ClusterState, move: Move, row: Binding, target: Node) 
     if row.move_id and row.moving_to != move.target:
         raise BadRequest(f"{row.id} waits for another move: {advice(state, row)}")
     service = next((one for one in state.services.values() if one.spec.name == row.service), None)
-    mounted = [one.source for one in local_volumes(service.spec)] if service else []
+    mounted = (
+        [one.source for one in local_volumes(service.spec, service.replicated)] if service else []
+    )
     names = {*row.volumes, *(name for name in mounted if name and "{{" not in name)}
     if others := sorted(names - {move.volume}):
         raise BadRequest(

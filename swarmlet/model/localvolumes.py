@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
 
 from swarmlet.model.objects import NodeId, Service, ServiceId, TaskId
+from swarmlet.model.replicatedvolumes import asks_for_copies, named_mounts
 from swarmlet.model.specs import (
     ACCESS,
     Mount,
@@ -25,27 +26,34 @@ _PER_TASK = ".Task.ID", ".Task.Name"
 
 def is_of_one_node(options: Mapping[str, str]) -> bool:
     """Whether a volume with these options of the `local` driver is a directory or a local disk."""
+    if asks_for_copies(options):
+        return False
     device = options.get("device", "/")
     return device.startswith("/") and not device.startswith("//")  # not :/export or //host/share
 
 
-def local_volumes(spec: ServiceSpec) -> list[Mount]:
-    """Return the mounts of node-local volumes that outlive a task, read-only ones included."""
+def local_volumes(spec: ServiceSpec, replicated: Container[str] = ()) -> list[Mount]:
+    """Return the mounts of node-local volumes that outlive a task, read-only ones included.
+
+    *replicated* is the service's field of that name.
+    """
     return [
         mount
         for container in spec.task.containers
         for mount in container.mounts
         if mount.type is MountType.VOLUME and is_of_one_node(mount.driver_options)
+        if mount.source not in replicated
         if mount.source or keeps_anonymous_volumes(spec)
         if not any(word in mount.source for word in _PER_TASK)
     ]
 
 
-def data_volumes(spec: ServiceSpec) -> list[Mount]:
+def data_volumes(spec: ServiceSpec, replicated: Container[str] = ()) -> list[Mount]:
     """Return the mounts that bind a replica to its node: those it writes to, and claims."""
     if spec.offline is OfflinePolicy.MOVE:
         return []
-    return [mount for mount in local_volumes(spec) if not mount.read_only or is_claim(mount)]
+    mounts = local_volumes(spec, replicated)
+    return [mount for mount in mounts if not mount.read_only or is_claim(mount)]
 
 
 def is_claim(mount: Mount) -> bool:
@@ -64,7 +72,12 @@ def writes_local_data(service: Service) -> bool:
         return False
     if service.has_local_volumes is not None:
         return service.has_local_volumes
-    return bool(data_volumes(service.spec))
+    return bool(data_volumes(service.spec, service.replicated))
+
+
+def has_replicated_volumes(service: Service) -> bool:
+    mounts = named_mounts(service.spec.task)
+    return bool(service.replicated) or any(asks_for_copies(one.driver_options) for one in mounts)
 
 
 def has_slots(service: Service) -> bool:

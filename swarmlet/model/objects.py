@@ -291,6 +291,8 @@ class Service:
     #: Whether its tasks write to node-local volumes, where only their nodes can tell: an image may
     #: declare a VOLUME, and a volume's name may stand for an NFS share. None: the spec tells.
     has_local_volumes: bool | None = None
+    #: The sources of its mounts that name replicated volumes. They bind no replica to a node.
+    replicated: tuple[str, ...] = ()
 
     @property
     def due_version(self) -> int:
@@ -559,6 +561,8 @@ class Binding:
     moving_to: NodeId = NodeId("")
     #: The volume was moved to *node*, which reports the replica only after it has run there.
     is_unreported: bool = False
+    #: The targets of cancelled moves that may still have a copy, each with the id of its move.
+    cancelled: Mapping[NodeId, str] = frozendict()
 
 
 def binding_id(service: str, slot: int) -> str:
@@ -596,11 +600,12 @@ class BackupSchedule:
     request: int = 0  # grows when a run is wanted at once
     last: BackupResult | None = None
     complete_at: float = 0.0  # when the last complete run began
+    saved: Mapping[str, float] = frozendict()  # when each volume was saved last, by volume_key()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicatedVolume:
-    """A volume with copies on several nodes. Every node is sent it.
+    """A volume with copies on several nodes (manager/replication.py). Every node is sent it.
 
     The writer is in *in_sync*, and that is a subset of *nodes*. All three are empty until the
     volume is placed, and after it was removed.
@@ -633,6 +638,10 @@ class ReplicatedVolume:
     discarded: tuple[NodeId, ...] = ()
     removed: bool = False  # users no longer see it; it stays until all copies are deleted
     moving_to: NodeId = NodeId("")  # where a user has asked for the writer to be
+    fenced: NodeId = NodeId("")  # the writer before a failover, until the new one has answered
+    stale_since: Mapping[NodeId, float] = frozendict()  # when copies left *in_sync*
+    cluster_epoch: int = 0  # differs from the cluster's after a recovery, which may lose changes
+    held_by: str = ""  # the id of a conversion that copies its files; no task runs meanwhile
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,19 +6,74 @@ memory only, and each one replaces the node's previous report.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Iterator, Mapping
 
-from swarmlet.model.objects import NodeId
+from swarmlet.fields.errors import SpecError
+from swarmlet.model.objects import NodeId, Service
+from swarmlet.model.specs import Mount, MountType, TaskTemplate
 from swarmlet.util.records import dataclass
 
 COPIES_MAX = 3
 #: Replicated volumes in one swarm. Every node is sent the records of all of them.
 VOLUMES_MAX = 500
+MIB = 1 << 20
+SIZE_MIN, SIZE_MAX = 32 * MIB, 8 << 40
+
+#: The templates in a volume's name that the leader can fill in before it places a task.
+_FIELD = re.compile(r"\{\{\s*\.(Service\.(?:Name|ID)|Task\.(?:Slot|Ordinal))\s*\}\}")
+NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 
 
 def asks_for_copies(options: Mapping[str, str]) -> bool:
     """Whether these options of the `local` driver describe a replicated volume."""
     return "copies" in options
+
+
+def check_copies(copies: int, path: str) -> None:
+    if not 1 <= copies <= COPIES_MAX:
+        raise SpecError(path, f"must be a number from 1 to {COPIES_MAX}")
+
+
+def check_size(size: int, path: str) -> None:
+    if not SIZE_MIN <= size <= SIZE_MAX:
+        raise SpecError(path, "must be a size from 32m to 8t, such as 10g")
+
+
+def named_mounts(template: TaskTemplate) -> Iterator[Mount]:
+    for container in template.containers:
+        yield from (one for one in container.mounts if one.type is MountType.VOLUME and one.source)
+
+
+def is_resolvable(source: str) -> bool:
+    """Whether *source* gives a valid name that depends on nothing but the service and the slot."""
+    return NAME.fullmatch(_FIELD.sub("1", source)) is not None
+
+
+def has_slot(source: str) -> bool:
+    return any(field.startswith("Task") for field in _FIELD.findall(source))
+
+
+def volume_name(source: str, service: Service, slot: int) -> str:
+    """Return the volume that *source* means in *slot*; "" if only the task's node can tell."""
+    if "{{" not in source:
+        return source
+    values = {"Service.Name": service.spec.name, "Service.ID": service.id}
+    if slot:
+        values |= {"Task.Slot": str(slot), "Task.Ordinal": str(slot - 1)}
+    name = _FIELD.sub(lambda found: values.get(found[1], found[0]), source)
+    return name if NAME.fullmatch(name) else ""
+
+
+def is_name_of(source: str, service: Service, name: str) -> bool:
+    """Whether *source* means the volume *name* in any slot."""
+    start = next((one for one in _FIELD.finditer(source) if one[1].startswith("Task")), None)
+    if start is None:
+        return volume_name(source, service, 0) == name
+    prefix = volume_name(source[: start.start()], service, 0)
+    digits = re.match(r"[0-9]{1,9}", name.removeprefix(prefix))
+    numbers = (int(digits[0][:n]) for n in range(1, len(digits[0]) + 1)) if digits else ()
+    return any(volume_name(source, service, s) == name for n in numbers for s in (n, n + 1))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -55,7 +55,8 @@ class Site(World):
 
     def _note(self, task, service):
         name, template = service.spec.name, self.state.template_of(task)
-        volumes = [mount.source or f"{name}.{task.slot}" for mount in data_volumes(service.spec)]
+        mounts = data_volumes(service.spec, service.replicated)
+        volumes = [mount.source or f"{name}.{task.slot}" for mount in mounts]
         volumes += [f"{name}.{task.slot}"] * template.container.image.startswith(WITH_VOLUME)
         if volumes:
             self.disks.setdefault(task.node, {})[name, task.slot] = Replica(
