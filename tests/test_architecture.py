@@ -39,7 +39,8 @@ MAY_IMPORT = {
     "network": "engine.records engine.templates engine.host engine.cdifiles "
     "overlay cluster model runtime images docker",
     "engine": "storage.control overlay network model runtime images docker",
-    "agent": "storage.control engine network overlay cluster model transport runtime images docker",
+    "agent": "storage.control engine network overlay cluster model transport identity runtime "
+    "images docker",
     "build": "engine images runtime model grpc docker",
     "http": "model docker",
     "client": "http",
@@ -47,7 +48,7 @@ MAY_IMPORT = {
     "docker",
     "stack": "api.convert addons.ingress client model docker",
     "addons": "client http images model grpc docker",
-    "setup": "overlay engine network runtime client",
+    "setup": "model.nodefacts overlay engine network runtime client",
     "cli": "stack addons setup daemon client api.convert build.patterns images model docker",
     "daemon": "raft overlay api http agent engine network "
     "manager build images runtime cluster transport identity swim "

@@ -10,6 +10,7 @@ From the leader to the disk
     persistence.py   writes the assignment to journal.py (sqlite, sealed) before it is confirmed
     images.py        fetches images from other nodes or from a registry
     bindings.py      which replicas have their volumes on this node
+    nodestorage.py   reports room for replicated volumes; storage/ holds and mounts their copies
 
 From a task to its containers
     worker.py        one loop for each task; lifecycle.py (pure) says what to do next

@@ -41,6 +41,7 @@ from swarmlet.engine.taskids import task_of
 from swarmlet.engine.tasks import TaskDetails
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
+from swarmlet.model.replicatedvolumes import StorageReport
 from swarmlet.network.controller import HostNetwork
 from swarmlet.transport import FrameStream, Peer
 from swarmlet.util.boundary import Boundary
@@ -75,6 +76,7 @@ class Agent:
         rng: random.Random,
         boundary: Boundary,
         underlay: Callable[[], str] | None = None,
+        storage: Callable[[], StorageReport | None] = lambda: None,
     ) -> None:
         """*other_managers* are tried beside those that the assignment names; *assigned* is called
         with each assignment, the stored one included; *welcomed* when a session opens, *hear_time*
@@ -118,6 +120,7 @@ class Agent:
             files=self._receiver.held_files,
             host=lambda: replace(self.network.surroundings.view, is_ahead=self.keeps_newer),
             replicas=lambda: self._replicas.told,
+            storage=storage,
             applied=lambda: self.network.applied,
             assign=self.assign,
             begin=welcomed,

@@ -31,6 +31,7 @@ from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import ImageError
 from swarmlet.model import ACCESS, HOST_NETWORK, Desired, PortConfig
 from swarmlet.model.localvolumes import is_of_one_node
+from swarmlet.model.replicatedvolumes import asks_for_copies
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.host import check_protocols
 from swarmlet.runtime.state import ContainerState
@@ -121,6 +122,8 @@ class ContainerFactory:
         """
 
         def is_local(point: MountPoint) -> bool:
+            if asks_for_copies(point.volume_options) or self._volumes.is_replicated(point.source):
+                return False
             record = self._volumes.find(point.source)
             return is_of_one_node(point.volume_options or (record.options if record else {}))
 

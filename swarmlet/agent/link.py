@@ -47,6 +47,7 @@ from swarmlet.images.reference import is_digest
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
 from swarmlet.model.localvolumes import Replica, ReplicaNews
+from swarmlet.model.replicatedvolumes import StorageReport
 from swarmlet.transport import EndOfStream, FrameStream, Peer
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.codec import BadMessage, pack
@@ -178,6 +179,7 @@ class Link:
         files: Callable[[], tuple[HeldFile, ...]] = tuple,
         host: Callable[[], HostView] = HostView,
         replicas: Callable[[], tuple[Replica, ...]] = tuple,
+        storage: Callable[[], StorageReport | None] = lambda: None,
         applied: Callable[[], int] = lambda: 0,
         assign: Callable[[Assign], Awaitable[int | None]],
         begin: Callable[[Welcome, Peer], None],
@@ -197,6 +199,7 @@ class Link:
         self._files = files
         self._host = host
         self._replicas = replicas
+        self._storage = storage
         self._applied = applied
         self._assign = assign
         self._begin = begin
@@ -550,7 +553,7 @@ class Link:
     async def _tell_forever(
         self, stream: FrameStream, welcome: Welcome, reported: trio.Event
     ) -> None:
-        due, replicas_told = 0.0, None
+        due, replicas_told, storage_told = 0.0, None, None
         while True:
             rung = self._news.rung
             pending, self._pending = self._pending, {}
@@ -570,6 +573,9 @@ class Link:
                     await stream.send(Status(replicas=ReplicaNews(came, gone, is_whole)))
                     is_whole, gone = False, ()
             replicas_told = replicas
+            if (storage := self._storage()) not in (None, storage_told):
+                await stream.send(Status(storage=storage))
+                storage_told = storage
             reported.set()
             if (host := self._host()) != self._host_told:
                 await stream.send(Status(host=host))

@@ -256,6 +256,8 @@ class Daemon:
         with self.boundary.contained("shutdown"):
             await hostshutdown.stop_all(self.engine.executor, stop_standalone, stop_tasks)
             if self.node is not None:
+                with trio.move_on_after(hostshutdown.UNMOUNT_SECONDS):
+                    await self.node.storage.close()
                 await hostshutdown.hand_over(self.node)
 
     async def stop(self) -> None:

@@ -31,6 +31,8 @@ logger = logging.getLogger(__name__)
 ORDERLY_SECONDS, LAST_GRACE = 300.0, 5.0
 #: For all of it. What was killed and does not end waits for a disk or a server.
 SECONDS_MAX = ORDERLY_SECONDS + 3 * LAST_GRACE
+#: For replicated volumes to be flushed and unmounted after that.
+UNMOUNT_SECONDS = 60.0
 #: For a leader to find the next one. The other managers may be going off as well.
 HANDOVER_SECONDS = 3.0
 #: For systemd's answer. With GRACE of main.py it is less than the unit's TimeoutStopSec.

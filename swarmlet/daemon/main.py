@@ -172,7 +172,8 @@ async def _wait_for_signal(
             systemd.stopping()
             if number == signal.SIGPWR or await hostshutdown.is_systemd_stopping():
                 logger.info("host shuts down, containers are stopped")
-                systemd.extend(hostshutdown.SECONDS_MAX + hostshutdown.HANDOVER_SECONDS + 2 * GRACE)
+                seconds = hostshutdown.SECONDS_MAX + hostshutdown.UNMOUNT_SECONDS
+                systemd.extend(seconds + hostshutdown.HANDOVER_SECONDS + 2 * GRACE)
                 await daemon.halt()
             with trio.move_on_after(GRACE):
                 await daemon.stop()

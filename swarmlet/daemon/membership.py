@@ -18,6 +18,7 @@ from typing import IO, TYPE_CHECKING
 
 import trio
 
+from swarmlet.agent.nodestorage import leave_storage
 from swarmlet.api.backend import (
     InitRequest,
     JoinRequest,
@@ -254,6 +255,7 @@ class MembershipController:
                         clonednode.leave_note, self._settings.state_dir, original
                     )
                 await end_tasks(self._supervisor)
+                await leave_storage(self._executor)
                 await self._network.leave()
 
     # What the API asks.
@@ -456,6 +458,7 @@ class MembershipController:
                 await self._end()
             with self._still_in("leaving failed", "run `swarmlet leave` again"):
                 await end_tasks(self._supervisor)
+                await leave_storage(self._executor)
                 await self._network.leave()
                 await forget_cluster(self._settings, self._vault)
             self._error = ""
@@ -484,6 +487,7 @@ class MembershipController:
     async def _give_up(self) -> None:
         if self.node is not None:
             await self._end()
+        await leave_storage(self._executor)
         await self._network.leave()
         await forget_cluster(self._settings, self._vault)
 

@@ -21,6 +21,7 @@ import trio
 from swarmlet import VERSION
 from swarmlet.agent.agent import Agent
 from swarmlet.agent.images import serve_blobs
+from swarmlet.agent.nodestorage import NodeAccess, NodeStorage
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import BlobRequest, CloneNotice, FloatingView, ManagerView, Welcome
 from swarmlet.cluster.state import SCHEMA, ClusterState
@@ -202,6 +203,16 @@ class Node:
             nodes=lambda: len(self.agent.nodes()),
             rng=rng,
         )
+        self._dead: Collection[NodeId] = ()
+        access = NodeAccess(
+            listen=self._listen,
+            credentials=lambda: self._credentials,
+            floor=lambda: self._floor_written,
+            is_dead=lambda node: node in self._dead,
+        )
+        self.storage: NodeStorage = NodeStorage(
+            self.id, access, executor, lambda: self.agent.link.poke(), boundary
+        )
         self.agent = Agent(
             node=self.id,
             node_name=settings.host_name,
@@ -218,6 +229,7 @@ class Node:
             dial_sync=self.calls.open_sync,
             distance=self.gossip.distance,
             reach=self.gossip.reach,
+            storage=self.storage.report,
             assigned=self._assigned,
             welcomed=self._welcomed,
             hear_time=self._hear_time,
@@ -302,6 +314,7 @@ class Node:
     def _use(self, credentials: Credentials) -> None:
         """New streams show *credentials* from now on; in another role, another life begins."""
         before, self._credentials = self._credentials, credentials
+        self.storage.poke()
         if credentials.role is not before.role and self.on_role is not None:
             self.on_role()
 
@@ -346,6 +359,7 @@ class Node:
                 nursery.start_soon(self._boundary.keep_up, self._run_backups, self.manager)
             await nursery.start(self.renewer.run)
             nursery.start_soon(self._roots.run)
+            nursery.start_soon(self._boundary.keep_up, self.storage.run)
             await nursery.start(self.agent.run)
             if self._membership.follows_address:
                 nursery.start_soon(self._boundary.keep_up, self._follow_address)
@@ -455,6 +469,7 @@ class Node:
         await self.clones.look()
         if self.clones.has_lost:
             return  # the others would take its farewell for the original's
+        await self.storage.close()  # after the farewell the other copies would not answer
         with trio.move_on_after(FAREWELL_WITHIN + FAREWELL_ROUND_TRIPS * round_trip):
             await self.gossip.leave()
             await self.agent.link.farewell(0.0, round_trip)
@@ -543,6 +558,7 @@ class Node:
     # What the assignment says.
 
     def _assigned(self, assignment: Assignment) -> None:
+        self.storage.assign(assignment)
         self._look_at_role()
         cluster = self.agent.cluster()
         self._assign_floating(cluster.floating if cluster is not None else None)
@@ -642,6 +658,8 @@ class Node:
 
     def _serve_by(self, alive: Collection[NodeId], dead: Collection[NodeId]) -> None:
         self.agent.network.mask(alive=alive, dead=dead)
+        self._dead = frozenset(dead)
+        self.storage.poke()
         self.agent.link.doubt(self.gossip.unheard)
 
     # Streams to and from other nodes.

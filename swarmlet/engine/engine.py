@@ -49,7 +49,14 @@ from swarmlet.engine.tasks import (
     require_volumes,
     require_writable,
 )
-from swarmlet.engine.volumes.mounts import check_sources, has_binds_to_fill, mounted, remove_volume
+from swarmlet.engine.volumes.mounts import (
+    check_sources,
+    has_binds_to_fill,
+    mounted,
+    remove_volume,
+    volumes_of,
+    wait_for_replicated,
+)
 from swarmlet.engine.volumes.prepare import create_volumes
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.config import ImageConfig
@@ -141,6 +148,8 @@ class Engine(EngineState):
         self.table[record.id] = container
         try:
             if record.config.mounts:
+                for volume in volumes_of(record):
+                    await wait_for_replicated(self.volumes, volume)
                 for volume in await trio.to_thread.run_sync(self._make_volumes, record):
                     self.publish("volume", "create", volume, {"driver": "local"})
                 container.record = record.changed(filled=await self.starter.fill_volumes(record))
@@ -502,6 +511,8 @@ class Engine(EngineState):
     ) -> VolumeRecord:
         """Make the volume, or return the one that is there. Raises BadVolume, OSError."""
         is_anonymous = not name
+        if self.volumes.replicated.by_id and name not in self.volumes.replicated.by_name:
+            await wait_for_replicated(self.volumes, name)  # one of that name was just removed
         make = partial(
             self.volumes.create,
             name or new_id(self.rng),

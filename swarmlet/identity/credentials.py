@@ -53,6 +53,11 @@ class Credentials:
     def role(self) -> Role:
         return self.certificate.role
 
+    @property
+    def pem(self) -> bytes:
+        """The private key, then the chain."""
+        return self.key.pem + b"".join(pem_of(der) for der in self.chain)
+
     def with_trust(self, trust: TrustBundle) -> Credentials:
         """Return the same node under another bundle: a root came or went."""
         return Credentials(self.key, self.chain, trust)
@@ -84,8 +89,7 @@ class Credentials:
 
     def _equip(self, context: ssl.SSLContext, roots: Sequence[bytes]) -> None:
         context.load_verify_locations(cadata=b"".join(roots))
-        text = self.key.pem + b"".join(pem_of(der) for der in self.chain)
-        with _memory_file(text) as path:
+        with _memory_file(self.pem) as path:
             context.load_cert_chain(path)
 
     def _cached(self, names: tuple[str, ...], make: Callable[[], ssl.SSLContext]) -> ssl.SSLContext:

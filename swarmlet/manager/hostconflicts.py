@@ -25,12 +25,14 @@ from swarmlet.model import (
     Protocol,
     PublishMode,
     Service,
+    Table,
     Task,
     TaskId,
     nat_tunnel_port,
     tunnel_port,
 )
 from swarmlet.model.devices import REQUEST
+from swarmlet.model.nodefacts import storage_port
 from swarmlet.model.subnets import OF_BRIDGE, BySubnet, IPNetwork
 from swarmlet.util.records import dataclass
 
@@ -100,6 +102,9 @@ def swarm_ports(state: ClusterState) -> Mapping[tuple[int, Protocol], str]:
         for node in state.nodes.values():
             port = nat_tunnel_port(node.facts.port)
             ports[port, Protocol.UDP] = "where nodes behind routers are reached"
+    if state.rows(Table.VOLUME):
+        for node in state.nodes.values():
+            ports[storage_port(node.facts.port), Protocol.TCP] = "where volumes are replicated"
     return ports
 
 

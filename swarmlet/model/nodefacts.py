@@ -59,3 +59,8 @@ def _is_detour(address: str, key: str) -> bool:
         return ipaddress.IPv4Address(address).is_reserved and bool(WIREGUARD_KEY.fullmatch(key))
     except ValueError:
         return False
+
+
+def storage_port(port: int) -> int:
+    """The TCP port of a node's storage process: the third after *port*, which is the node's own."""
+    return (port + 2) % 65_535 + 1

@@ -59,11 +59,13 @@ from swarmlet.model import (
     Desired,
     NodeId,
     PortConfig,
+    ReplicatedVolume,
     ServiceId,
     nat_tunnel_port,
     tunnel_port,
 )
 from swarmlet.model.networkoptions import endpoint_settings
+from swarmlet.model.nodefacts import storage_port
 from swarmlet.network import discovery
 from swarmlet.network.discovery import Networks, ip, ipv6_of
 from swarmlet.network.local import (
@@ -319,6 +321,8 @@ def _nat_tunnel(
         return None
     ports = {node.port for node in nodes.values()}
     tunnels = {tunnel_port(port, number) for port in ports for number in (0, 1)}
+    if any(assignment.all(Kind.VOLUME, ReplicatedVolume)):
+        ports |= set(map(storage_port, ports))
     return NatTunnelAccess(
         address=ip(address), ports=tuple(sorted({*ports, *tunnels, _data_path_port(assignment)}))
     )
@@ -335,9 +339,12 @@ def _swarm_ports(
         ports += [tunnel_port(own.port, number) for number in (0, 1)]
     if any(map(needs_nat_tunnel, nodes)):
         ports.append(nat_tunnel_port(own.port))
+    streams = [own.port]
+    if any(assignment.all(Kind.VOLUME, ReplicatedVolume)):
+        streams.append(storage_port(own.port))
     return frozenset(
         {
-            Listener(protocol=Protocol.TCP, port=own.port),
+            *(Listener(protocol=Protocol.TCP, port=port) for port in streams),
             *(Listener(protocol=Protocol.UDP, port=port) for port in ports),
         }
     )

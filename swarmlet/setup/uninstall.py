@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+import trio
 from pyroute2 import IPRoute, NetlinkError
 
 from overlay import dockeruser, tunnel
@@ -30,6 +31,7 @@ from overlay.naming import Naming, is_return_mark
 from overlay.nftables import Nft, open_nft
 from overlay.savedsettings import SavedSettings
 from swarmlet.engine.networks.interfaces import giving_addresses, release
+from swarmlet.engine.volumes.disks import disks_in, remove_all_disks
 from swarmlet.files.trees import remove_all
 from swarmlet.network.interfaces import is_own
 from swarmlet.runtime import syscalls
@@ -50,7 +52,7 @@ from swarmlet.setup.netmanagers import DROP_INS
 #: Seconds that the daemon gets to end by itself, and a killed process to be gone.
 STOP_SECONDS = 15.0
 #: The same for one that stops its containers first (SECONDS_MAX in daemon/hostshutdown.py).
-HALT_SECONDS = 340.0
+HALT_SECONDS = 400.0
 #: Each process that is waited for takes a descriptor, of which a shell allows 1024.
 ENDED_AT_ONCE = 512
 #: Volumes that are named before they are removed, and files that are named because they stay.
@@ -61,13 +63,13 @@ STATE_ENTRIES = (
     *("lock", "node.json", "copy-of", "identity", "raft", "network", "wireguard", "detour"),
     *("agent.db", "agent.db-wal", "agent.db-shm", "agent.db-journal", "agent.db.damaged"),
     *("images", "volumes", "containers", "local", "build", "machines", "modules", "port-holders"),
-    "superseded-by",
+    *("superseded-by", "replicated"),
 )
 RUN_ENTRIES = (
     *("swarmlet.sock", "cri.sock", "zygote.sock", "zygote.lock", "zygote.log", "containers"),
     *("netns", "leeway", "sysctls", "sysctls.new", "mnt", "in-hand", "ends.json", "fatal-signal"),
     *("unready", "swarmlet.sock.resting", "reserved-ports", "reserved-ports.new", "log-tls"),
-    *("registry-auth.json", "gateway-password", "helpers"),
+    *("registry-auth.json", "gateway-password", "helpers", "replicated"),
 )
 MNT_DETACH, UMOUNT_NOFOLLOW = 2, 8  # <sys/mount.h>
 
@@ -210,7 +212,7 @@ def remove_unit(report: Report) -> None:
 def stop_containers(places: Places, report: Report) -> None:
     """Have a daemon end them as when the host shuts down: their volumes and binds may stay."""
     daemons = daemons_of(places)
-    if daemons and pids_in(groups_of(places)):
+    if daemons and (pids_in(groups_of(places)) or disks_in(places.run_dir)):
         report("stopping the containers, each within its grace period")
         _end(daemons, signal.SIGPWR, HALT_SECONDS)
 
@@ -230,6 +232,9 @@ def stop_processes(places: Places, report: Report) -> list[str]:
         thaw(ours)  # on cgroup v1 a frozen process does not even die
         end(contained, signal.SIGKILL)
         report(f"killed {len(contained)} processes in containers")
+    if disks := disks_in(places.run_dir):  # while the storage process can still flush them
+        trio.run(remove_all_disks, places.run_dir)
+        report(f"unmounted {len(disks)} replicated volumes")
     if helpers := running_helpers(places.run_dir):
         end(helpers, signal.SIGTERM)
         report(f"stopped {len(helpers)} helper processes")

@@ -17,6 +17,7 @@ from typing import IO, Any
 import h11
 import trio
 
+from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 from tests.lab import kernel
 from tests.lab.network import MARK, LabError, Network, address, execute, hold, let_go, read_line
 from tests.lab.remains import look
@@ -197,6 +198,7 @@ class Host:
         with trio.move_on_after(DEATH_SECONDS, shield=True) as scope:
             # Else the kernel would tell the peers of each connection that its program has ended.
             await self.network.silence(self.number)
+            await self._abort_volumes()
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self._pid, signal.SIGKILL)
             # The first process is only reaped when its whole namespace is empty.
@@ -210,6 +212,14 @@ class Host:
         if scope.cancelled_caught:
             raise LabError(f"{self.name} did not die within {DEATH_SECONDS:g} s")
         self.bury()
+
+    async def _abort_volumes(self) -> None:
+        """A process that waits for a replicated volume would keep the host's mounts for ever."""
+        with contextlib.suppress(OSError):  # the host has died by itself
+            table = mounts_in(read_mountinfo(self._pid))
+            if files := [one.target for one in table if one.fstype == "fuse.swarmlet"]:
+                umount = "umount", "--force", "--lazy", "--no-canonicalize", "--internal-only"
+                await trio.run_process([*self.enter(), *umount, *files], check=False)
 
     def bury(self) -> None:
         """Forget the dead processes; sync, so that it also works while everything falls apart."""

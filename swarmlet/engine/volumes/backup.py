@@ -220,7 +220,10 @@ async def send_backup(
     A volume without *users* is read directly. So is one for whose snapshot there is no room, if
     nothing writes to it now or its writers *may_pause_throughout*.
     """
-    data = volumes.data(name)
+    data, table = volumes.data(name), volumes.replicated
+    if (record := table.by_name.get(name)) and table.snapshot and volumes.is_replicated(name):
+        async with table.snapshot(record.id) as snapshot:
+            return await archives.send_volume(snapshot, send)
     if users or writers_of(supervisor, data):
         try:
             return await _send_snapshot(volumes, supervisor, data, send)

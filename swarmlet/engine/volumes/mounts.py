@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import math
 import os
 import re
 from collections.abc import (
@@ -32,7 +33,9 @@ from swarmlet.engine.host import is_booting
 from swarmlet.engine.records import BY_OTHERS, ContainerRecord, MountKind, MountPoint
 from swarmlet.engine.volumes import filesystems
 from swarmlet.engine.volumes.fileservers import follow, servers_of, touch, wait_for_servers
-from swarmlet.engine.volumes.store import Volumes
+from swarmlet.engine.volumes.options import REPLICATED
+from swarmlet.engine.volumes.replicated import Obstacle
+from swarmlet.engine.volumes.store import Volumes, advice_for_unknown
 from swarmlet.runtime.mounttable import is_shared, mounts_around, read_mountinfo
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
@@ -133,6 +136,42 @@ def advice_for_disk(place: str) -> str:
     )
 
 
+#: Seconds that a client waits for a replicated volume that is about to be mounted.
+MOUNTING_SECONDS = 60.0
+
+
+async def wait_for_replicated(
+    volumes: Volumes, name: str, tell: Callable[[str], None] | None = None, *, is_due: bool = False
+) -> bool:
+    """Return whether *name* means a replicated volume, which is then mounted at this instant.
+
+    With *tell*, which hears the reason, this waits for as long as it takes. Without, it raises
+    BadVolume. The swarm's record of a volume that *is_due* is waited for, too.
+    """
+    table, obstacle = volumes.replicated, None
+    with trio.move_on_after(math.inf if tell else MOUNTING_SECONDS):
+        while True:
+            rung = table.changed.rung
+            id_, is_local = await trio.to_thread.run_sync(volumes.look_up, name)
+            if is_local or not (id_ or is_due or name in table.by_name):
+                return False
+            if name in table.by_name:
+                if (obstacle := table.obstacle(name)) is None:
+                    return True
+            elif is_due:
+                obstacle = Obstacle(f"volume {name} has not been created by a manager yet")
+            else:  # the name of one that was just removed is released in a moment
+                is_brief = id_ in table.by_id and not volumes.keepers(name)
+                obstacle = Obstacle(advice_for_unknown(name), is_brief)
+            if tell is not None:
+                tell(f"waiting: {obstacle.text}")
+            elif not obstacle.is_brief:
+                raise BadVolume(obstacle.text)
+            with trio.move_on_after(math.inf if name in table.by_name else LOOK_EVERY):
+                await table.changed.wait_beyond(rung)
+    raise BadVolume(obstacle.text if obstacle else f"volume {name} is not mounted")
+
+
 #: Two backups of one volume, or two copies out of one container, are two users.
 _visits = count(1)
 
@@ -145,10 +184,17 @@ async def mount_volumes(volumes: Volumes, names: Iterable[str], user: str) -> bo
     """
     found = False
     for name in names:
+        # Held only once it is mounted: its unmount waits for those that hold it.
+        if name in volumes.replicated.by_name and await wait_for_replicated(volumes, name):
+            volumes.hold(name, user)
+            found = True
+            continue
         volumes.hold(name, user)
         source = await trio.to_thread.run_sync(volumes.file_system, name)
         if source is None:
             continue
+        if source is REPLICATED:
+            raise BadVolume(advice_for_unknown(name))
         found = True
         volumes.ask(name)
         if source.device.startswith("/"):  # a directory of the host, or an image of a disk
@@ -188,6 +234,8 @@ async def remove_volume(
         if found := sorted({*users(), *volumes.users(name)}):
             raise Conflict(f"remove {name}: volume is in use - [{', '.join(found)}]")
 
+    if name in volumes.replicated.by_name and volumes.is_replicated(name):
+        raise Conflict(f"remove {name}: it is a replicated volume, which a manager removes")
     check()  # without waiting for a server that does not answer
     async with volumes.turn(name):
         check()

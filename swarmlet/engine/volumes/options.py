@@ -12,12 +12,13 @@ from functools import lru_cache
 lazy import hashlib
 
 from swarmlet.docker.units import parse_size
+from swarmlet.model.replicatedvolumes import asks_for_copies
 from swarmlet.runtime import syscalls as linux
 from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import BadVolume
 
 DRIVER = "local"
-OPTIONS = ("type", "device", "o", "size")
+OPTIONS = ("type", "device", "o", "size", "copies", "failover")
 #: The options of CIFS that hold a password.
 PASSWORDS = ("password", "password2", "pass")
 _MASKED = re.compile(r"\w+=<hidden:[0-9a-f]{5}>")
@@ -60,6 +61,10 @@ class FileSystem:
     data: tuple[str, ...]
 
 
+#: That of a replicated volume, which agent/storage/ mounts.
+REPLICATED = FileSystem("ext4", "", 0, ())
+
+
 def check_driver(name: str, path: str = "driver") -> None:
     if name not in ("", DRIVER):
         raise BadVolume(f"{path}: {name[:60]!r} is not supported; the only driver is local")
@@ -76,6 +81,12 @@ def read_options(options: Mapping[str, str]) -> FileSystem | None:
             raise BadVolume(f"volume option {name[:40]!r} is not known; there are {known}")
     read_size(options)
     type_, device, words = (options.get(name, "") for name in ("type", "device", "o"))
+    if asks_for_copies(options):
+        if type_ or device or words:
+            raise BadVolume("volume option copies: does not go with type, device or o")
+        return REPLICATED
+    if "failover" in options:
+        raise BadVolume("volume option failover: needs the option copies")
     if not (type_ or device or words):
         return None
     if not type_ and "type" in options:

@@ -25,6 +25,7 @@ from swarmlet.engine.volumes.mounts import (
     require_disks,
     takes_image,
     wait_for_disks,
+    wait_for_replicated,
 )
 from swarmlet.engine.volumes.populate import (
     fill_volume,
@@ -35,6 +36,7 @@ from swarmlet.engine.volumes.populate import (
 )
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.model import ACCESS, ALL
+from swarmlet.model.replicatedvolumes import asks_for_copies
 from swarmlet.runtime.subpath import make_part
 from swarmlet.util.numerals import is_number
 from swarmlet.util.waiting import run_stoppable
@@ -62,7 +64,7 @@ def create_volumes(volumes: Volumes, points: Iterable[MountPoint]) -> list[str]:
 async def wait_for_sources(
     volumes: Volumes, points: Sequence[MountPoint], tell: Callable[[str], None]
 ) -> None:
-    """Return once the disks under *points* are mounted, however long that takes.
+    """Return once the disks and replicated volumes of *points* are mounted, without a time limit.
 
     This is for a container that no client waits for. *tell* hears which disk is late.
     """
@@ -73,6 +75,9 @@ async def wait_for_sources(
         paths += [device for device in devices if device.startswith("/")]
         paths += await trio.to_thread.run_sync(paths_behind, volumes, [p.source for p in named])
     await wait_for_disks(paths, tell)
+    for point in named:
+        is_due = asks_for_copies(point.volume_options)
+        await wait_for_replicated(volumes, point.source, tell, is_due=is_due)
 
 
 async def prepare_mounts(

@@ -6,6 +6,10 @@ its record; one without a record is of an older release, and as good as any.
 A volume whose options name a file system is mounted when its first user comes, and unmounted when
 its last one has gone (mounts.py). Its users are the containers that there are; `hold`
 keeps it until there is one, from before its mount to `leave`.
+
+On a node that has a copy of a replicated volume, a directory reserves its name and is its mount
+point. The file `replicated` in it has the volume's id. So even without the swarm's records that
+name never gets an empty local volume.
 """
 
 from __future__ import annotations
@@ -23,9 +27,19 @@ from pathlib import Path
 
 from swarmlet.engine.records import VolumeRecord
 from swarmlet.engine.volumes import filesystems
-from swarmlet.engine.volumes.options import FileSystem, is_masked, masked, read_options, read_size
-from swarmlet.files.durable import sync_folder
+from swarmlet.engine.volumes.options import (
+    REPLICATED,
+    FileSystem,
+    is_masked,
+    masked,
+    read_options,
+    read_size,
+)
+from swarmlet.engine.volumes.replicated import FOLDER, ReplicatedVolumes
+from swarmlet.files.durable import sync_folder, write_atomically
 from swarmlet.files.trees import remove_all, size_of
+from swarmlet.model import ReplicatedVolume
+from swarmlet.model.replicatedvolumes import asks_for_copies
 from swarmlet.runtime import quota
 from swarmlet.util.recordfile import (
     DamagedRecord,
@@ -36,7 +50,7 @@ from swarmlet.util.texts import shared_labels
 from swarmlet.util.unusable import BadVolume
 from swarmlet.util.waiting import Turns
 
-RECORD, DATA = "volume", "_data"
+RECORD, DATA, MARK = "volume", "_data", "replicated"
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}\Z")
 #: Added to the name of a volume that is being removed.
 GOING = ".going"
@@ -47,6 +61,7 @@ class Volumes:
 
     def __init__(self, folder: Path, left: Callable[[], None] = lambda: None) -> None:
         self.folder = folder
+        self.replicated = ReplicatedVolumes()
         self._left = left
         self._making = threading.Lock()  # two tasks of a service may need it at the same time
         self._condemned: set[str] = set()
@@ -87,9 +102,11 @@ class Volumes:
         return {name for name in found if not name.endswith(GOING)}
 
     def all(self, prefix: str = "") -> dict[str, VolumeRecord]:
-        """Every volume whose name begins with *prefix*, by name."""
+        """Every volume whose name begins with *prefix*, by name, but for the swarm's own."""
         found = {}
         for name in sorted(name for name in self.names() if name.startswith(prefix)):
+            if self.replicated.by_id and self.reserved_for(name) in self.replicated.by_id:
+                continue
             if (record := self.find(name)) is not None:
                 found[name] = record
         return found
@@ -98,6 +115,8 @@ class Volumes:
         return bool(NAME.match(name)) and (self.folder / name).is_dir()
 
     def find(self, name: str) -> VolumeRecord | None:
+        if (shared := self.replicated.by_name.get(name)) and self.is_replicated(name):
+            return _record_of(shared)
         if not self._has(name):
             return None
         with contextlib.suppress(FileNotFoundError):  # removed in this moment
@@ -122,7 +141,75 @@ class Volumes:
             if name in self._condemned:
                 with contextlib.suppress(FileNotFoundError):
                     self._set_aside(name)
+            if shared := self.replicated.by_name.get(name):
+                self._refuse_local(name)
+                return _record_of(shared)
+            if self.reserved_for(name):
+                raise BadVolume(advice_for_unknown(name))
+            if asks_for_copies(options):
+                raise BadVolume(
+                    f"volume {name} has the option copies, so a manager of a swarm must create it "
+                    "first, with `swarmlet volume create`"
+                )
             return self._create(name, labels, options, anonymous=anonymous)
+
+    def reserved_for(self, name: str) -> str:
+        """Return the id of the replicated volume that has reserved *name* here, or ""."""
+        try:
+            return (self.folder / name / MARK).read_text() if NAME.match(name) else ""
+        except FileNotFoundError, NotADirectoryError:
+            return ""
+
+    def reserved(self) -> dict[str, str]:
+        return {name: id_ for name in self.names() if (id_ := self.reserved_for(name))}
+
+    def look_up(self, name: str) -> tuple[str, bool]:
+        """Return `reserved_for`, and whether a local volume has the name."""
+        exists = self._has(name)
+        id_ = self.reserved_for(name) if exists else ""
+        return id_, exists and not id_ and self._has(name)
+
+    def is_replicated(self, name: str) -> bool:
+        """Whether *name* means a replicated volume, and no local one has it."""
+        id_, is_local = self.look_up(name)
+        return bool(id_) or (not is_local and name in self.replicated.by_name)
+
+    def _refuse_local(self, name: str) -> None:
+        if self.look_up(name)[1]:
+            raise BadVolume(
+                f"volume {name} is a replicated volume of the swarm, but this node also has a "
+                f"local volume of that name in {self.folder / name}: back that up and remove it"
+            )
+
+    def reserve(self, volume: ReplicatedVolume) -> None:
+        """Have the directory of a replicated volume. Raises BadVolume, OSError."""
+        check_name(volume.name)
+        with self._making:
+            self._refuse_local(volume.name)
+            place = self.folder / volume.name
+            if (before := self.reserved_for(volume.name)) == volume.id:
+                return
+            if before and filesystems.mounted_below(place):
+                raise BadVolume(f"an earlier volume {volume.name} is still mounted")
+            draft = place if before else self.folder / f".reserved{GOING}"
+            self.folder.mkdir(mode=0o711, parents=True, exist_ok=True)
+            draft.mkdir(mode=0o711, exist_ok=True)
+            write_record(draft / RECORD, _record_of(volume))
+            write_atomically(draft / MARK, volume.id.encode())
+            draft.rename(place)
+            sync_folder(self.folder)
+
+    def release(self, name: str, id_: str) -> bool:
+        """Undo `reserve`; False while the volume is mounted there. Raises OSError."""
+        with self._making:
+            return self._release(name, id_)
+
+    def _release(self, name: str, id_: str) -> bool:
+        if id_ and self.reserved_for(name) == id_:
+            if filesystems.mounted_below(self.folder / name):
+                return False
+            remove_all((self.folder / name).rename(self.folder / f"{name}{GOING}"))
+        return True
 
     def _create(
         self, name: str, labels: Mapping[str, str], options: Mapping[str, str], *, anonymous: bool
@@ -181,6 +268,8 @@ class Volumes:
         with self._making:
             if not self._has(copy) or copy in self._condemned:
                 raise BadVolume(f"the copy {copy} was removed meanwhile")
+            if name not in self.replicated.by_name:
+                self._release(name, self.reserved_for(name))
             if self._has(name):
                 raise BadVolume(f"volume {name} is on this node already")
             write_record(self.folder / copy / RECORD, replace(self._read(copy), move_mark=mark))
@@ -203,6 +292,8 @@ class Volumes:
 
     def file_system(self, name: str) -> FileSystem | None:
         """What the volume is, if it is not a directory. Raises BadVolume."""
+        if self.is_replicated(name):
+            return REPLICATED
         if not self._has(name):
             return None
         try:
@@ -240,9 +331,10 @@ class Volumes:
         return [path for path in paths if path not in places]
 
     def note_mounts(self) -> None:
-        """Look at what is mounted."""
+        """Look at what is mounted. A replicated volume stays mounted without a user."""
         found = filesystems.mounted_below(self.folder)
-        self._mounted = {one.parent.name for one in found if one == self.data(one.parent.name)}
+        names = {one.parent.name for one in found if one == self.data(one.parent.name)}
+        self._mounted = {name for name in names if not self.reserved_for(name)}
 
     def leave(self, user: str) -> None:
         """*user* has a container now, by which its volumes are in use, or will have none.
@@ -292,6 +384,10 @@ class Volumes:
         going = self.folder / f"{name}{GOING}"
         sync_folder(self.folder)
         size = size_of(going / DATA)
+        if (going / MARK).exists():  # of a swarm that this host has left, or that has forgotten it
+            copy = self.folder.parent / FOLDER / (going / MARK).read_text()
+            if NAME.match(copy.name) and copy.name not in (FOLDER, *self.replicated.by_id):
+                remove_all(copy)
         remove_all(going)
         return size
 
@@ -316,6 +412,20 @@ class Volumes:
             # A power cut in the middle of a rename leaves the new name in the record.
             return replace(record, name=name, labels=shared_labels(record.labels))
         return VolumeRecord(name=name, created_at=place.stat().st_mtime)
+
+
+def _record_of(volume: ReplicatedVolume) -> VolumeRecord:
+    options = {"copies": str(volume.copies)}
+    return VolumeRecord(
+        name=volume.name, created_at=volume.created_at, labels=volume.labels, options=options
+    )
+
+
+def advice_for_unknown(name: str) -> str:
+    return (
+        f"volume {name} is a replicated volume, and this node has no swarm that knows it; "
+        f"`swarmlet volume rm {name}` deletes what is left of it here"
+    )
 
 
 def _holds_something(folder: Path) -> bool:

@@ -24,6 +24,7 @@ from overlay.topology import Listener, Protocol
 from swarmlet.cluster.session import ClusterView, Kind, NodeView, ServiceView, TaskAssignment
 from swarmlet.engine.records import ContainerRecord
 from swarmlet.model import nat_tunnel_port, tunnel_port
+from swarmlet.model.nodefacts import storage_port
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.host import programs_of, serves
 from swarmlet.util.records import dataclass
@@ -226,6 +227,7 @@ def _of_swarm(host: HostNetwork) -> Iterator[tuple[tuple[str, int], str]]:
         for number in (0, 1):
             yield ("udp", tunnel_port(own.port, number)), "encrypted networks between the nodes"
         yield ("udp", nat_tunnel_port(own.port)), "nodes behind routers, which dial this one"
+        yield ("tcp", storage_port(own.port)), "the copies of replicated volumes"
 
 
 def _programs(own: Set[int], lasting: Set[Listener]) -> _Programs:

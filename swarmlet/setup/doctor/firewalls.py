@@ -19,6 +19,7 @@ from overlay.hostbridges import named_links
 from overlay.naming import Naming
 from overlay.nftables import LEGACY_TABLES, Nft, open_nft
 from overlay.rtnetlink import NetlinkSocket
+from swarmlet.model.nodefacts import storage_port
 from swarmlet.network.interfaces import source_toward
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, feature
 from swarmlet.setup.doctor.iptables import Packet, Table
@@ -258,8 +259,9 @@ def opening(
     """
     links = "swl-+", *named
     first, last = port + 1, port + WIREGUARD_PORTS
+    storage = f"{storage_port(port)}/tcp"
     if name == "ufw":
-        between = f"{port}", f"{data_path_port}/udp", f"{first}:{last}/udp"
+        between = f"{port}", f"{data_path_port}/udp", f"{first}:{last}/udp", storage
         rules = [f"allow {one}" for one in between]
         if outgoing:
             rules += [f"allow out {one}" for one in (*between, *(f"on {link}" for link in links))]
@@ -268,7 +270,7 @@ def opening(
         edit = f"sed -i '{once}' /etc/ufw/before6.rules"
         return " && ".join((*(f"ufw {rule}" for rule in rules), edit, "ufw reload"))
     if name == "firewalld":
-        ports = f"{port}/tcp", f"{port}-{last}/udp", f"{data_path_port}/udp"
+        ports = f"{port}/tcp", storage, f"{port}-{last}/udp", f"{data_path_port}/udp"
         added = " ".join(f"--add-port={one}" for one in ports)
         steps = (
             f"--permanent --zone={zone} {added}" if zone else f"--permanent {added}",
@@ -277,7 +279,7 @@ def opening(
         )
         return " && ".join(f"firewall-cmd {step}" for step in steps)
     return (
-        f"allow {port}/tcp, {port}-{last}/udp and {data_path_port}/udp between nodes, and "
-        f"forwarding from and to {''.join(f'{one}, ' for one in named)}the interfaces whose names "
-        "begin with swl-"
+        f"allow {port}/tcp, {storage}, {port}-{last}/udp and {data_path_port}/udp between "
+        f"nodes, and forwarding from and to {''.join(f'{one}, ' for one in named)}the interfaces "
+        "whose names begin with swl-"
     )

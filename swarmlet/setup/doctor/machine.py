@@ -19,6 +19,8 @@ from overlay import netlink, netns
 from overlay.naming import VXLAN, holds_bridge
 from overlay.rtnetlink import NetlinkSocket
 from swarmlet.client.sync import Client, ClientError
+from swarmlet.engine.volumes.replicated import FOLDER, REQUIREMENTS, missing_requirements
+from swarmlet.model.nodefacts import storage_port
 from swarmlet.runtime.mounttable import file_system_of, read_mountinfo
 from swarmlet.setup.doctor import traffic
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature
@@ -247,6 +249,29 @@ def encryption(port: int, daemon: Daemon) -> list[Finding]:
     return [_port(socket.SOCK_DGRAM, one, why, "--listen") for one in tunnel_ports(port)]
 
 
+def replicated_volumes(port: int, run_dir: Path) -> list[Finding]:
+    """What a node needs to hold copies. Without it, the node does all else."""
+    why, missing = "replicated volumes", missing_requirements()
+    found = [
+        feature(
+            TOOLS,
+            name,
+            "not found" if name in missing else None,
+            why=why,
+            fix=missing.get(name, ""),
+            optional=True,
+            detail="found",
+        )
+        for name in REQUIREMENTS
+    ]
+    listening = _port(socket.SOCK_STREAM, storage_port(port), why, "--listen")
+    if listening.detail == IN_USE and os.path.exists(run_dir / FOLDER):
+        listening = _ours(listening)
+    elif listening.status is Status.MISSING:
+        listening = replace(listening, status=Status.DEGRADED)
+    return [*found, listening]
+
+
 def _port(kind: int, number: int, why: str, option: str) -> Finding:
     name = f"port {number}/{'TCP' if kind == socket.SOCK_STREAM else 'UDP'}"
     fix = f"stop what uses it, or choose another one with {option}"
@@ -418,6 +443,7 @@ def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> l
     return [
         *rights(),
         *tools(),
+        *replicated_volumes(port, run_dir),
         *answering(daemon),
         *node_ports(port, daemon),
         data_port(data_path_port, daemon, run_dir),
