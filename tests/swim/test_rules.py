@@ -148,14 +148,14 @@ RULES = [
     Rule(
         "Lifeguard IV.A: the ill wait longer",
         "health_missing_nacks",
-        "awareness",
+        "lifeguard",
         "return ticks * (self._score + 1)",
         "return ticks",
     ),
     Rule(
         "Lifeguard IV.B: each confirmation shortens a suspicion",
         "confirmations_shorten_a_suspicion",
-        "suspicion",
+        "lifeguard",
         "share = math.log(confirmations + 1) / math.log(wanted + 1)",
         "share = 0.0",
     ),
@@ -197,7 +197,7 @@ RULES = [
     Rule(
         "a stopped process gets more time",
         "stalled_host_gets_more_time",
-        "suspicion",
+        "lifeguard",
         "self._factor = factor",
         "pass",
     ),
