@@ -458,6 +458,10 @@ def test_the_zones_of_firewalld_2_are_heeded(interface: str, error: str | None) 
     listing = "\n\t".join(("table inet firewalld {", *lines))
     seen = firewalls._look(Mock(return_value=listing), 7947, 4789, named=(), interface=interface)
     assert seen.error == (error and f"firewalld has no rule for {error}")
+    if interface == "eth2":  # UDP 7950 is open, and replicated volumes need TCP
+        nft = Mock(return_value=listing)
+        seen = firewalls._look(nft, 7947, 4789, named=(), interface=interface, tcp=(7950,))
+        assert "port 7950 in zone work" in str(seen.error)
 
 
 def test_a_state_folder_that_the_user_may_not_see_is_judged_by_its_parent(

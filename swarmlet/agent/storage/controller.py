@@ -65,6 +65,7 @@ class StorageController:
         self._writers: dict[str, Writer] = {}
         self._on_disk = set(os.listdir(self._folder)) if self._folder.is_dir() else set()
         self._deleting: set[str] = set()
+        self._logged: dict[str, object] = {}
         self._is_closing = False
 
     async def run(self) -> None:
@@ -80,6 +81,7 @@ class StorageController:
                 for record in self._held():
                     if record.writer == self._node and record.id not in self._writers:
                         self._begin(nursery, record.id, None)
+                self._log_changes()
                 self._client.want(self._desired())
                 self._report()
                 await self._changed.wait()
@@ -90,6 +92,16 @@ class StorageController:
             for record in self._table.by_name.values()
             if self._node in record.nodes and record.id not in self._deleting
         ]
+
+    def _log_changes(self) -> None:
+        before, self._logged = (
+            self._logged,
+            {one.id: (one.epoch, one.in_sync) for one in self._held()},
+        )
+        for one in self._held():
+            if before.get(one.id) != self._logged[one.id]:
+                text = "volume assigned name=%s epoch=%d writer=%s copies_in_sync=%d"
+                logger.info(text, one.name, one.epoch, one.writer, len(one.in_sync))
 
     def _begin(self, nursery: trio.Nursery, id_: str, disk: Disk | None) -> None:
         writer = self._writers[id_] = Writer(
@@ -190,6 +202,8 @@ class StorageController:
                 await trio.to_thread.run_sync(self._volumes.reserve, held)
         if self._assignment().remembered or self._assignment().hold:
             return True
+        # Their names could not be released, and the records go when the copies are deleted.
+        mounted = {id_ for id_, writer in self._writers.items() if writer.is_mounted}
         is_done = True
         for name, id_ in (await trio.to_thread.run_sync(self._volumes.reserved)).items():
             record = self._table.by_id.get(id_)
@@ -201,13 +215,13 @@ class StorageController:
                 self._table.changed.ring()
         for id_ in sorted(self._on_disk):
             if (record := self._table.by_id.get(id_)) and self._node in record.discarded:
-                is_done &= await self._delete(record)
+                is_done &= id_ not in mounted and await self._delete(record)
         return is_done
 
     async def _delete(self, record: ReplicatedVolume) -> bool:
-        client, writer = self._client, self._writers.get(record.id)
+        client = self._client
         is_closed = client.is_stopped or (client.status and record.id not in client.copies)
-        if not is_closed or record in self._held() or (writer and writer.is_mounted):
+        if not is_closed or record in self._held():
             return False
         self._deleting.add(record.id)
         try:

@@ -148,7 +148,7 @@ async def wait_for_replicated(
     With *tell*, which hears the reason, this waits for as long as it takes. Without, it raises
     BadVolume. The swarm's record of a volume that *is_due* is waited for, too.
     """
-    table, obstacle = volumes.replicated, None
+    table, obstacle, told = volumes.replicated, None, ""
     with trio.move_on_after(math.inf if tell else MOUNTING_SECONDS):
         while True:
             rung = table.changed.rung
@@ -163,10 +163,10 @@ async def wait_for_replicated(
             else:  # the name of one that was just removed is released in a moment
                 is_brief = id_ in table.by_id and not volumes.keepers(name)
                 obstacle = Obstacle(advice_for_unknown(name), is_brief)
-            if tell is not None:
-                tell(f"waiting: {obstacle.text}")
-            elif not obstacle.is_brief:
+            if tell is None and not obstacle.is_brief:
                 raise BadVolume(obstacle.text)
+            if tell is not None and obstacle.text != told:
+                tell(f"waiting: {(told := obstacle.text)}")
             with trio.move_on_after(math.inf if name in table.by_name else LOOK_EVERY):
                 await table.changed.wait_beyond(rung)
     raise BadVolume(obstacle.text if obstacle else f"volume {name} is not mounted")

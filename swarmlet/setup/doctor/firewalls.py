@@ -51,27 +51,36 @@ def tunnel_ports(port: int) -> tuple[int, int]:
 
 
 def firewall(
-    group: str, port: int, data_path_port: int, address: str = "", *, encrypts: bool = False
+    group: str,
+    port: int,
+    data_path_port: int,
+    address: str = "",
+    *,
+    encrypts: bool = False,
+    replicates: bool = False,
 ) -> Finding:
     """Find chains that drop what no rule allows; of ufw, firewalld and iptables-legacy, read the
     rules, too.
 
     *address* is that by which other nodes reach this one, if it is known. If the swarm *encrypts*,
-    WireGuard's ports have to pass as well.
+    WireGuard's ports have to pass as well, and if this node *replicates* volumes, their port.
     """
     seen, detail, optional = _Seen(error=NOT_TRIED), "drops nothing by default", False
     named: list[str] = []
     udp = (data_path_port, *(tunnel_ports(port) if encrypts else ()))
+    tcp = (storage_port(port),) if replicates else ()
     if os.geteuid() == 0:
         try:
             named, interface = named_links(Naming()), split_parent(address)
-            seen = _look(open_nft(), port, *udp, named=named, interface=interface)
+            seen = _look(open_nft(), port, *udp, named=named, interface=interface, tcp=tcp)
             detail, optional = f"{seen.name} lets the swarm pass" if seen.name else detail, True
             if (legacy := _legacy_listings()) is None:
                 detail += "; the rules of iptables-legacy were not read"
             elif legacy and seen.error is None:
                 ports, version = (port, *udp), 6 if ":" in address else 4
-                seen = _look_at_legacy(legacy, ports, version, named=named, interface=interface)
+                seen = _look_at_legacy(
+                    legacy, ports, version, named=named, interface=interface, tcp=tcp
+                )
                 if any(Table(one).stops("INPUT", Packet()) for one in legacy.values()):
                     detail = "iptables-legacy lets the swarm pass"  # shown if there is no error
         except OSError as failure:
@@ -112,13 +121,19 @@ def _legacy_listings() -> dict[int, str] | None:
 
 
 def _stopped(
-    table: Table, ports: Sequence[int], *, named: Sequence[str], interface: str
+    table: Table,
+    ports: Sequence[int],
+    *,
+    named: Sequence[str],
+    interface: str,
+    tcp: Sequence[int] = (),
 ) -> list[str]:
     """What of the swarm's traffic ends in *table*. Pure.
 
     *ports* are the node's, then those of UDP alone; none for IPv6 if the nodes do not use that.
     """
     ways = [*((port, "tcp") for port in ports[:1]), *((port, "udp") for port in ports)]
+    ways += ((port, "tcp") for port in tcp if ports)
     found = [
         f"port {port}/{protocol}"
         for port, protocol in ways
@@ -141,12 +156,15 @@ def _look_at_legacy(
     *,
     named: Sequence[str],
     interface: str,
+    tcp: Sequence[int] = (),
 ) -> _Seen:
     """The nodes reach each other at *ports*, by that *version* of IP. Pure."""
     errors = []
     for of, listing in listings.items():
         table = Table(listing)
-        stopped = _stopped(table, ports if of == version else (), named=named, interface=interface)
+        stopped = _stopped(
+            table, ports if of == version else (), named=named, interface=interface, tcp=tcp
+        )
         if of == 6 and table.stops("INPUT", Packet(comes_by=interface, is_translated=True)):
             stopped.append("clients of published ports")
         if stopped:
@@ -155,7 +173,9 @@ def _look_at_legacy(
     return _Seen("ufw" if is_ufw else "", "; ".join(errors) or None)
 
 
-def _look(nft: Nft, port: int, *udp: int, named: Sequence[str], interface: str) -> _Seen:
+def _look(
+    nft: Nft, port: int, *udp: int, named: Sequence[str], interface: str, tcp: Sequence[int] = ()
+) -> _Seen:
     listing = nft("list chains\n")
     chains, zone, outgoing = dropping(listing), "", False
     if "table inet firewalld " in listing:  # its chains accept by default, and end with a reject
@@ -174,6 +194,7 @@ def _look(nft: Nft, port: int, *udp: int, named: Sequence[str], interface: str) 
     is_trusted = re.search(r"^\s*accept$", incoming, re.MULTILINE)
     where = f" in zone {zone}" if zone else ""
     ports = (port, ("tcp", "udp")), *((one, ("udp",)) for one in udp)
+    ports += tuple((one, ("tcp",)) for one in tcp)
     lacking = [] if is_trusted else [f"port {one}{where}" for one in _closed(incoming, ports)]
     if outgoing and _closed(sent, ports):
         lacking.append("what goes out to other nodes")
