@@ -64,7 +64,8 @@ The disk
     again when needed (fetching.py). A full disk is not a failed one: no entry is acknowledged
     until there is room, and leadership moves on. A failed sync ends the process. A server that has
     nothing to do writes nothing, not even its commit index. The key that seals the files may
-    change while it runs (resealing.py).
+    change while it runs (resealing.py). Space can be kept back, so that the state can still
+    shrink on a full disk (reserve.py).
 
 Where we differ from etcd-raft, on purpose (Config.compat turns these off for the conformance
 tests, and nothing else may)

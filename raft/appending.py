@@ -240,14 +240,17 @@ class Appender:
             self._used = True
             if self._queue:
                 await self._round()
-            if self._compact_to:
-                index, self._compact_to = self._compact_to, 0
-                await self._offload(self.wal.compact, index)
+            await self._compact_if_asked()
             if self._change is not None:
                 change, self._change = self._change, None
                 await self._begin_anew(change)
             self._used = False
             self._go_on()
+
+    async def _compact_if_asked(self) -> None:
+        if self._compact_to:
+            index, self._compact_to = self._compact_to, 0
+            await self._offload(self.wal.compact, index)
 
     async def _begin_anew(self, change: _KeyChange) -> None:
         first = self._storage.first_index
@@ -314,6 +317,7 @@ class Appender:
                     logger.error("log write refused error=%s retry=%ss", exc.strerror, RETRY)
                 self.disk_full = True
                 await trio.sleep(RETRY)
+                await self._compact_if_asked()  # which may be what makes room
             except OSError as exc:
                 self._fail(exc)
                 raise

@@ -25,10 +25,10 @@ from raft.machine import Committed, StateMachine
 from raft.messages import CHANGE, Configuration, Entry, SnapshotMeta, Stored
 from raft.offload import Offload, step_through
 from raft.proposals import Proposals, unpack_commands
-from raft.snapshots import SnapshotStore, snapshot_name
+from raft.snapshots import SnapshotDamaged, SnapshotStore, snapshot_name
 from raft.values import dataclass
 from raft.wal import WAL
-from raft.walframes import Keys
+from raft.walframes import Keys, WrongKey
 
 logger = logging.getLogger(__name__)
 
@@ -131,7 +131,7 @@ class Applier:
         self.snapshot_index = snapshot.index if snapshot else 0
         self._older_index = 0
         self._snapshot_bytes = snapshot_bytes
-        self._bytes_since = 0
+        self._bytes_since = self._bytes_applied = 0
         self._freed_before = 0  # what the machine had freed when the last snapshot was taken
         self._snapshot_due = trio.Event()
         self._taking = trio.Lock()
@@ -200,7 +200,9 @@ class Applier:
                     waiters[position].resolve(Committed(index, position, term, result))
         self.applied = index
         self._applied_term = term
-        self._bytes_since += entry_bytes(entry)
+        size = entry_bytes(entry)
+        self._bytes_since += size
+        self._bytes_applied += size
         if index == self._digest_at:
             self._digest_taken(index, self._machine.digest())
         return position + 1
@@ -305,6 +307,47 @@ class Applier:
         """Write a snapshot of the state as it is now, and compact the log behind it."""
         async with self._taking:
             await self._take_snapshot()
+
+    # A disk that is nearly full (reserve.py).
+    @property
+    def state_bytes_max(self) -> int:
+        """About the most that a snapshot of the present state can take."""
+        return max(0, self._snapshot_bytes + self._bytes_since - (self._freed - self._freed_before))
+
+    @property
+    def turnover(self) -> int:
+        """The bytes that were applied and freed since the start."""
+        return self._bytes_applied + self._freed
+
+    @property
+    def lacks_room(self) -> bool:
+        """Whether the last snapshot did not fit on the disk."""
+        return self._had_no_room
+
+    async def reclaim(self) -> None:
+        """Take a snapshot, and keep nothing on the disk that it makes redundant."""
+        async with self._taking:
+            await self._drop_fallback()  # first, for the room
+            if await self._take_snapshot():
+                await self._drop_fallback()
+
+    async def _drop_fallback(self) -> None:
+        """Remove older snapshots, and the log between them and the newest, if that one is sound."""
+        newest = self._storage.snapshot()
+        if newest is None or newest.index != self.snapshot_index or self._restoring:
+            return
+        try:
+            file = await self._offload(self.snapshots.open, snapshot_name(newest))
+            await self._offload(file.verify)
+        except SnapshotDamaged, WrongKey, OSError:
+            return
+        for name in self.snapshots.names():
+            if name < snapshot_name(newest) and name not in self._held_names():
+                await self._offload(self.snapshots.directory.remove, name)
+        if self._storage.snapshot() == newest:
+            trailing = self._trailing_from(newest.index)
+            self._storage.compact(trailing)
+            self._compact(trailing)
 
     async def seal_with(self, keys: Keys) -> None:
         """Seal snapshots with other *keys* from now on, and take one, though none may be due."""

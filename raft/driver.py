@@ -48,6 +48,7 @@ from raft.messages import (
 from raft.offload import Inline, Offload, Threads
 from raft.proposals import Proposals, Waiter, pack_commands, resolve_all
 from raft.readrequests import ReadRequests
+from raft.reserve import Reserve
 from raft.snapshots import SnapshotHeader
 from raft.trace import ElectionStarted, Trace
 from raft.transfers import SENDING_MAX, Incoming, Transfers
@@ -106,6 +107,7 @@ class Setup:
     segment_bytes: int = SEGMENT_BYTES
     snapshot_entries: int = SNAPSHOT_ENTRIES
     last_resorts: Callable[[], Collection[ServerId]] = tuple
+    keeps_reserve: bool = False
 
 
 class Driver:
@@ -149,6 +151,7 @@ class Driver:
         self._orphaned = trio.Event()
         self._lost_leader = NOBODY
         self._distances = Distances()
+        self._reserve: Reserve | None = None
 
     # Life.
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -180,7 +183,11 @@ class Driver:
 
     def _load(self, disk: DurableDir) -> boot.Booted:
         setup = self._setup
-        return boot.load(disk, setup.keys, setup.cluster, segment_bytes=setup.segment_bytes)
+        booted = boot.load(disk, setup.keys, setup.cluster, segment_bytes=setup.segment_bytes)
+        if setup.keeps_reserve:
+            self._reserve = Reserve(setup.directory, setup.segment_bytes)
+            booted.wal.take_reserved = self._reserve.spend_as
+        return booted
 
     async def _live(self, task_status: trio.TaskStatus[None]) -> None:
         async with trio.open_nursery() as jobs:
@@ -191,6 +198,8 @@ class Driver:
             jobs.start_soon(self._appender.prepare_segments, self._offload)
             jobs.start_soon(self._applier.run)
             jobs.start_soon(self._applier.take_snapshots)
+            if self._reserve is not None:
+                jobs.start_soon(self._reserve.keep, self._applier, self._offload)
             jobs.start_soon(self._fetcher.run)
             jobs.start_soon(self._campaign_when_orphaned)
             jobs.start_soon(self._release_held)

@@ -71,6 +71,7 @@ class Replica(Driver):
         segment_bytes: the size of a segment of the log.
         snapshot_entries: entries after which a snapshot is due, at the latest.
         last_resorts: returns the servers that are offered leadership only if no other can take it.
+        keeps_reserve: whether it keeps space back for a full disk (reserve.py).
     """
 
     def __init__(
@@ -87,6 +88,7 @@ class Replica(Driver):
         segment_bytes: int = SEGMENT_BYTES,
         snapshot_entries: int = SNAPSHOT_ENTRIES,
         last_resorts: Callable[[], Collection[ServerId]] = tuple,
+        keeps_reserve: bool = False,
     ) -> None:
         super().__init__(
             Setup(
@@ -101,8 +103,14 @@ class Replica(Driver):
                 segment_bytes=segment_bytes,
                 snapshot_entries=snapshot_entries,
                 last_resorts=last_resorts,
+                keeps_reserve=keeps_reserve,
             )
         )
+
+    def seconds_short_of_space(self) -> float | None:
+        """For how long the disk has had no room for the reserve; None if it has."""
+        since = self._reserve.short_since if self._reserve is not None else None
+        return None if since is None else trio.current_time() - since
 
     # Making one.
     @staticmethod

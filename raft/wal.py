@@ -14,11 +14,11 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from raft.disk import DurableDir, DurableFile, create
+from raft.disk import DiskFull, DurableDir, DurableFile, create
 from raft.entryindex import READ_BYTES
 from raft.log import ENTRY_OVERHEAD_BYTES
 from raft.messages import Entry, HardState, ServerId
@@ -86,6 +86,8 @@ class WAL:
             self._spare = False
         self.last_index = scanned.contents.last_index
         self.bytes_written = 0
+        #: On a full disk: gives a segment's worth of zeros that name, and says whether it could.
+        self.take_reserved: Callable[[str], bool] = lambda name: False
 
     @staticmethod
     def create(
@@ -358,7 +360,11 @@ class WAL:
     def _make_spare(self) -> None:
         with self._spare_lock:
             if not self._spare:
-                create(self._directory, SPARE, _zeros(self._segment_bytes))
+                try:
+                    create(self._directory, SPARE, _zeros(self._segment_bytes))
+                except DiskFull:
+                    if not self.take_reserved(SPARE):
+                        raise
                 self._spare = True
 
     def compact(self, index: int) -> None:

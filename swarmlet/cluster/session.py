@@ -286,6 +286,7 @@ class HostView:
     is_ahead: bool = False  # it keeps what a newer state than the leader's has given it
     emulates: tuple[str, ...] = ()  # architectures, beside its own
     reserved: tuple[tuple[int, int], ...] = ()  # first and last ports that its administrator keeps
+    is_log_short: bool = False  # the disk of its Raft log has no room for the reserve
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Protocol
 
 import trio
@@ -78,6 +78,10 @@ class Store:
         self._unsettled: int | None = None  # the term of a change that may yet be applied
         #: Of the objects that were deleted, but for tasks: they are many, and small.
         self.freed_bytes = 0
+        #: For how long the log's disk has been nearly full; None if it is not.
+        self.seconds_short_of_space: Callable[[], float | None] = lambda: None
+        #: Bytes by which changes have grown the state since then (manager/diskspace.py).
+        self.overdraft = 0
 
     # What Raft calls.
 
@@ -134,8 +138,11 @@ class Store:
         """Whether a change of that *term* may yet be applied, though its writer has given up."""
         return self._unsettled == term
 
-    def attach(self, log: Log) -> None:
+    def attach(
+        self, log: Log, seconds_short_of_space: Callable[[], float | None] = lambda: None
+    ) -> None:
         self._log = log
+        self.seconds_short_of_space = seconds_short_of_space
 
     async def propose(
         self,

@@ -36,7 +36,7 @@ COPY_NOTE = "copy-of"
 #: There while this host keeps the log of a swarm that was recovered without it.
 SUPERSEDED_NOTE = "superseded-by"
 #: What Raft makes in its directory. A worker loads nothing of Raft, so it cannot ask.
-LOG_FILES = ("wal-*", "snap-*", "damaged-*", "spare", "spare.tmp", "incoming", "LOCK")
+LOG_FILES = ("wal-*", "snap-*", "damaged-*", "spare", "spare.tmp", "reserve-*", "incoming", "LOCK")
 DEFAULT_PORT = 7947
 #: Docker's default, so typing it means the same as not typing it.
 DOCKER_PORT = 2377

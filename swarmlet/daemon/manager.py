@@ -218,8 +218,9 @@ class Manager:
             rng=rng,
             cluster=cluster_bytes(cluster),
             last_resorts=self._witnesses,
+            keeps_reserve=True,
         )
-        self.store.attach(self.replica)
+        self.store.attach(self.replica, self.replica.seconds_short_of_space)
         self.log_key = LogKeyKeeper(vault)
         self.term: Term | None = None
         self.founding: Founding | None = None

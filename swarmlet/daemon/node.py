@@ -154,6 +154,7 @@ class Node:
         )
         self._floor_written = self.clock.floor
         self.manager: Manager | None = None
+        network.surroundings.is_log_short = self._is_log_short
         self.transport = Transport(
             lambda: self._credentials,
             NodeAdmission(
@@ -283,6 +284,9 @@ class Node:
     def superseded(self) -> SplitBrainDetector | None:
         """Set while this node keeps the log of a swarm that was recovered without it."""
         return self.manager.superseded if self.manager is not None else self._superseded
+
+    def _is_log_short(self) -> bool:
+        return self.manager is not None and self.manager.store.seconds_short_of_space() is not None
 
     def _has_peers(self) -> bool:
         if self.manager is not None and self.manager.term is not None:

@@ -66,6 +66,7 @@ def usable_host(host: HostView) -> HostView:
         lacks_address=host.lacks_address,
         shuts_down=host.shuts_down,
         is_ahead=host.is_ahead,
+        is_log_short=host.is_log_short,
         emulates=tuple(name for name in MACHINES if name in host.emulates),
         reserved=tuple(sorted(host.reserved[:PORTS_MAX])),
     )

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from swarmlet.cluster.state import CHANGE_BYTES_MAX, ClusterState, Draft
 from swarmlet.cluster.store import ChangeConflict, ChangeTooLarge, NotLeader, OutcomeUnknown
-from swarmlet.manager import levels
+from swarmlet.manager import diskspace, levels
 from swarmlet.manager.errors import (
     Conflicting,
     ControlError,
@@ -88,6 +88,7 @@ class Writer:
                     draft = Draft(state)
                     result = write(state, draft)
                     levels.check_tables(state, draft)
+                    self._check_room(draft)
                     if self._request:
                         self._remember(state, draft, result)
                     return result, await leadership.commit(draft, bytes_max=bytes_max)
@@ -109,6 +110,11 @@ class Writer:
                         "repeat it"
                     ) from exc
         raise Unavailable("others changed the same thing again and again; try again")
+
+    def _check_room(self, draft: Draft) -> None:
+        store = self._leadership.store
+        full = diskspace.full_disks(self._leadership.view, store.seconds_short_of_space())
+        store.overdraft = diskspace.charge(draft, store.overdraft, full) if full else 0
 
     def _remember(self, state: ClusterState, draft: Draft, result: Any) -> None:
         now = self._leadership.now()

@@ -212,6 +212,7 @@ class HostObserver:
         self._notices: socket.socket | None = None  # of links, addresses and routes, while run()
         self._is_stale = True  # one has come since *networks* were read
         self._reading = trio.Lock()
+        self.is_log_short: Callable[[], bool] = bool  # as in HostView
         self.view = HostView()
         self.changed = Notifier()
 
@@ -399,6 +400,7 @@ class HostObserver:
             shuts_down=self.view.shuts_down,
             emulates=self._emulates,
             reserved=self._reserved[:PORTS_MAX],
+            is_log_short=self.is_log_short(),
         )
         if view != self.view:
             self.view = view
