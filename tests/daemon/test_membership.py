@@ -132,6 +132,7 @@ async def test_leaving_can_be_repeated_after_it_has_failed(
     forget = AsyncMock(side_effect=[OSError("read-only"), None])
     monkeypatch.setattr(membership, "forget_cluster", forget)
     monkeypatch.setattr(membership, "end_tasks", AsyncMock())
+    monkeypatch.setattr(membership, "leave_storage", AsyncMock())
     async with changing_role(tmp_path, monkeypatch) as host:
         await trio.sleep(2)
         host.node.leave, host._network.leave, host._round_trip = AsyncMock(), AsyncMock(), float
