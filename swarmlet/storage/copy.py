@@ -113,9 +113,10 @@ class Copy:
         )
         if is_whole:
             self.marks = {region: self._all_blocks for region, mark in enumerate(marks) if mark}
-            if slots[0] != slots[1]:
-                self._state.write(_SLOT_BYTES, _slot_of(header))
-                self._state.sync()
+            for at, slot in zip((0, _SLOT_BYTES), slots, strict=True):
+                if _header_in(slot) != header:
+                    self._state.write(at, _slot_of(header))
+                    self._state.sync()
             return
         # The data that is left is kept. It may be all there is, and it shortens the rebuild.
         self.store(is_complete=header.is_complete and has_data, tracked=())

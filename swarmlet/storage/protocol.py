@@ -15,6 +15,8 @@ Data = bytes | bytearray | memoryview
 
 #: The largest write of the kernel, and the largest payload.
 PAYLOAD_BYTES_MAX = 1 << 20
+#: Of a volume: the marks of its regions fit into one payload.
+SIZE_MAX = 64 << 40
 #: That hold or build a copy of one volume.
 NODES_MAX = 16
 #: The core has no clock. It counts ticks, which do not add up while its own thread is held up.

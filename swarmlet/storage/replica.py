@@ -22,7 +22,7 @@ class Replica:
 
     def welcome(self, size: int) -> None:
         copy = self._copy
-        self._grow(size)
+        self._grow(min(size, protocol.SIZE_MAX))
         tracks_writer = self.writer in copy.header.tracked
         marks = pack_regions(set(copy.marks))
         welcome = Welcome(copy.size, copy.header.is_complete, tracks_writer, marks)
@@ -44,7 +44,7 @@ class Replica:
                 copy.trim(a, b)
             case protocol.PING:
                 self._answer(protocol.ALIVE)
-            case protocol.GROW:
+            case protocol.GROW if a <= protocol.SIZE_MAX:
                 self._grow(a)
             case protocol.COMPARE if b <= min(copy.region_blocks, copy.blocks - a):
                 self._answer(protocol.DIFFERENT, a, self._differences(a, b, bytes(payload)))

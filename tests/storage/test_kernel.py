@@ -300,9 +300,9 @@ def test_growth_trim_snapshot_idleness_and_scrub(tmp_path: Path) -> None:
         mount.unmount()
         until(lambda: not any(map(has_marks, rig.nodes)))
         for node, piece in ((writer, data[:4096]), (replica, data[MIB : MIB + 4096])):
-            with (node.directory / "data").open("r+b") as file:
-                file.seek(file.read().index(piece))
-                file.write(b"rot")
+            with (node.directory / "data").open("r+b") as copy:
+                copy.seek(copy.read().index(piece))
+                copy.write(b"rot")
         rig.settings["scrub_interval"] = 1.0
         rig.commit()
         rig.wait(lambda: writer.status.repaired_blocks == 2)
