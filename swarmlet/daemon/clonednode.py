@@ -67,6 +67,7 @@ class CloneDetector:
         suspects: Where gossip has seen this node's identity, if it runs twice.
         suspected: Rings when that is news.
         withdraw: Is told, once, the address of the host that goes on as this node.
+        remain: Is called when this host goes on as the node, and a copy withdraws.
     """
 
     def __init__(
@@ -80,6 +81,7 @@ class CloneDetector:
         suspected: Notifier,
         dial: Callable[[Address], Awaitable[FrameStream]],
         withdraw: Callable[[str], None],
+        remain: Callable[[], None],
         has_peers: Callable[[], bool] = bool,
     ) -> None:
         self._node = node
@@ -90,6 +92,7 @@ class CloneDetector:
         self._suspected = suspected
         self._dial = dial
         self._withdraw = withdraw
+        self._remain = remain
         self._life = secrets.randbits(63)
         self._since = self._moved_at = trio.current_time()
         self._verdicts: dict[int, bool] = {}  # whether this one stays, by the life of the other
@@ -164,6 +167,7 @@ class CloneDetector:
             raise BadMessage(f"{type(verdict).__name__} in place of a verdict")
         if goes_on:
             logger.warning("a copy of this node withdraws address=%s", stream.peer.address[0])
+            self._remain()
         elif not self.has_lost:
             self.has_lost = True
             self._withdraw(stream.peer.address[0])

@@ -246,6 +246,7 @@ class Node:
             suspected=self.gossip.copied,
             dial=self.calls.open_clone_check,
             withdraw=withdraw,
+            remain=network.reclaim_tunnels,
             has_peers=self._has_peers,
         )
         self._superseded = SplitBrainDetector.load(settings.state_dir)

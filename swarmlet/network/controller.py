@@ -259,6 +259,10 @@ class HostNetwork:
                 fault = ""
         return fault and f"encrypted networks do not work on this node: {fault}"
 
+    def reclaim_tunnels(self) -> None:
+        """A copy of this node withdraws, to which other nodes may be sending our traffic."""
+        self._encryption.reclaim()
+
     def reset_peer(self, id_: NodeId) -> None:
         """That node has booted or set its clock: let WireGuard take its handshakes again."""
         if id_ != self.node and (node := self.assignment.find(Kind.NODE, id_, NodeView)):

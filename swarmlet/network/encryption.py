@@ -50,6 +50,9 @@ SETTLE = 0.05
 AGAIN = 1.0
 #: The least and most seconds between two reviews: the greetings of hosts in step would cross.
 REVIEW = 120.0, 170.0
+#: Seconds after which all hosts are greeted anew, when a copy of this one withdraws. The copy can
+#: take a session again until its device is gone, and that takes longer on a slow host.
+RECLAIM = 1.0, 10.0, 40.0
 BEGINS = "this host's encryption is being set up"
 
 
@@ -106,6 +109,7 @@ class Encryption:
         self._made: Tunnel | None = None
         self._strangers: set[str] = set()  # the keys of such hosts
         self._again_at = 0.0
+        self._reclaim_at: list[float] = []
         self._review = Review()
         self._bell = Notifier()
         #: Why encrypted networks do not work here; "" if they do.
@@ -132,6 +136,13 @@ class Encryption:
         if self._wanted is not None:
             self._review.reset.update(keys)
             self._bell.ring()
+
+    def reclaim(self) -> None:
+        """Make new handshakes with all hosts, because another host has had this one's keys.
+
+        WireGuard sends to the address that a key was last heard from.
+        """
+        self._reclaim_at = [trio.current_time() + delay for delay in RECLAIM]
 
     async def forget(self) -> None:
         """This host has left its cluster: its keys mean nothing any more."""
@@ -219,6 +230,9 @@ class Encryption:
             mtu_bytes=wanted.mtu_bytes - WIREGUARD_OVERHEAD_BYTES,
             peers=wanted.peers,
         )
+        if self._reclaim_at and trio.current_time() >= self._reclaim_at[0]:
+            del self._reclaim_at[0]
+            self._review.reset.update(peer.key for peer in wanted.peers)
         if tunnel == self._made and await trio.to_thread.run_sync(is_made, tunnel):
             if self._strangers and trio.current_time() >= self._again_at:
                 again, self._strangers = tuple(sorted(self._strangers)), set()

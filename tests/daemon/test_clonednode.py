@@ -66,6 +66,7 @@ class Site:
             suspected=self.suspected,
             dial=dial,
             withdraw=lambda original: self.withdrawn.setdefault(address, original),
+            remain=lambda: None,
         )
         self.nursery.start_soon(self.hosts[address].run)
 

@@ -20,6 +20,13 @@ async def start(host):
     await host.wait_ready()
 
 
+ONLY_WIREGUARD = """table inet test {
+    counter answers {}
+    chain output { type filter hook output priority 0; th dport 7947 drop; }
+    chain input { type filter hook input priority 0; udp dport 7948-7949 counter name answers; }
+}"""
+
+
 async def said(host, *words):
     return (await host.run("swarmlet", *words)).stdout.strip()
 
@@ -60,7 +67,12 @@ async def test_a_copy_withdraws_and_becomes_a_node_of_its_own():
         # Its network comes late: until then it cannot know.
         await boot_copy()
         await eventually(copy.main_pids)
+        # WireGuard is first, so the other node sends the original's traffic to the copy.
+        await copy.run("nft", "-f", "-", stdin=ONLY_WIREGUARD)
         await copy.heal()
+        count = partial(copy.run, "nft", "list", "counter", "inet", "test", "answers")
+        await eventually(count, until=lambda said: "packets 0" not in said.stdout)
+        await copy.run("nft", "delete", "table", "inet", "test")
         state = await eventually(lambda: state_of(copy), until=lambda s: s.startswith("error"))
         assert f"this host and {original.address} run from copies of one disk" in state
         await eventually(lambda: not copy.main_pids())
