@@ -92,11 +92,15 @@ class StorageClient:
 
     async def _stop(self) -> None:
         await self._process.stop()
-        with suppress(OSError):
-            (self._folder / SOCKET).unlink(missing_ok=True)
-            self._folder.rmdir()
         self.is_stopped = self._desired is None
         self._changed()
+
+    def remove_directory(self) -> None:
+        """Leave nothing in the run directory once the process and the last mount have gone."""
+        if self.is_stopped:
+            with suppress(OSError):
+                (self._folder / SOCKET).unlink(missing_ok=True)
+                self._folder.rmdir()
 
     async def _wait_until_unwanted(self) -> None:
         while self._desired is not None:

@@ -83,6 +83,7 @@ class StorageController:
                         self._begin(nursery, record.id, None)
                 self._log_changes()
                 self._client.want(self._desired())
+                self._client.remove_directory()
                 self._report()
                 await self._changed.wait()
 
