@@ -139,7 +139,7 @@ class Site(Swarm):
                 name for name, count in before.items() if len(self.acknowledged(name)) <= count
             ],
             until=lambda stalled: not stalled,
-            within=120,
+            within=240,
             every=0.1,
         )
 

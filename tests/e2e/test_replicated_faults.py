@@ -57,13 +57,16 @@ async def cut_replica(s: Site, rng: random.Random) -> None:
 
 
 async def cut_all(s: Site, rng: random.Random) -> None:
-    """Either copy may be the only one that comes back at first."""
+    """The replica may come back late, and seldom the writer: a leader waits two minutes for it."""
+    writer = s.writer()
+    late = rng.choice([None, s.other(writer)])
+    if ROUNDS and rng.random() < 0.1:
+        late = writer
     await _let_copies_differ(s, rng)
     await s.cut_power(*s.hosts)
-    late = rng.choice(s.boxes)
     await s.power_on(*(host for host in s.hosts if host is not late))
     await s.wait_for_commits()
-    await s.power_on(late)
+    await s.power_on(*filter(None, [late]))
 
 
 async def partition(s: Site, rng: random.Random) -> None:
@@ -115,6 +118,17 @@ async def _kill_storage(s: Site, host: Host, number: int = signal.SIGKILL) -> No
     await s.wait_for_commits()
 
 
+async def _check_backup(s: Site) -> None:
+    """It is of one instant, though the databases go on writing."""
+    folder, acknowledged = s.lab.folder / "backup", s.acknowledged("sqlite")
+    folder.mkdir()
+    await s.writer().run("swarmlet", "volume", "backup", "-o", f"{folder}.tar", "data")
+    await trio.run_process(["tar", "-xf", f"{folder}.tar", "-C", folder])
+    query = "select k from t; pragma integrity_check"
+    said = await s.writer().run("sqlite3", str(next(folder.rglob("sqlite.db"))), query)
+    assert {*acknowledged, "ok"} <= set(said.stdout.split())
+
+
 async def test_containers_get_no_error_when_our_processes_end() -> None:
     rng = random.Random(fresh("kills")[0])
     async with site(*WAITS_FOR_NODE) as s:
@@ -125,6 +139,8 @@ async def test_containers_get_no_error_when_our_processes_end() -> None:
             if number % 4 == 0:
                 await _kill_storage(s, s.other(writer))
         await _kill_storage(s, writer, signal.SIGTERM)
+
+        await _check_backup(s)
 
         # The next daemon adopts the process.
         storage = storage_pids(writer)
