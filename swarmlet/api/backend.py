@@ -24,6 +24,7 @@ from swarmlet.model import (
     Cluster,
     ClusterId,
     ClusterSpec,
+    Mount,
     Network,
     NetworkId,
     NetworkSpec,
@@ -51,7 +52,6 @@ if TYPE_CHECKING:
     from swarmlet.manager.imagepins import Pinned
     from swarmlet.manager.kinds import Delete
     from swarmlet.manager.view import View
-    from swarmlet.manager.volumemoves import Move
     from swarmlet.runtime.supervisor import Supervisor
 
 # What gossip on this node has to show: members, news of them, counters.
@@ -401,10 +401,12 @@ class Control(Protocol):
         registry_auth: str = "",
         ask_registry: bool = True,
         awaits_images: bool = False,
+        new_volumes: Mapping[str, Mount] = frozendict(),
     ) -> Service:
         """Without *ask_registry* the image's tag means what a node of the swarm has, if any.
 
         With *awaits_images* an image that nobody has is not a reason to refuse the service.
+        *new_volumes* are created with it, as the swarm's settings say.
         """
         ...
 
@@ -420,6 +422,7 @@ class Control(Protocol):
         registry_auth: str = "",
         ask_registry: bool = True,
         awaits_images: bool = False,
+        new_volumes: Mapping[str, Mount] = frozendict(),
     ) -> Service:
         """With *rollback* the service returns to its previous spec and *spec* is not looked at.
 
@@ -428,7 +431,9 @@ class Control(Protocol):
         """
         ...
 
-    async def move_volume(self, step: Callable[[View, Draft, Move], None], move: Move) -> None: ...
+    async def change_volumes(self, step: Callable[[View, Draft], str | None]) -> None:
+        """Write one step that a user asks of a volume; find_made() returns what *step* does."""
+        ...
 
     async def abandon_data(self, service: ServiceId, slot: int | None) -> None:
         """Let the replica in *slot*, or all that wait for their volumes, start without them."""

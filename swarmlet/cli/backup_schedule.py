@@ -237,6 +237,8 @@ def restore_volume(
 ) -> None:
     """Restore a volume from a repository to this host. It must be new or empty here.
 
+    On a manager, a replicated volume is restored as one, also in the place of one that is lost.
+
     swarmlet backup restore-volume data --from /mnt/usb/site --password-file password
     """
     with _opened(repository, password_file, env_file) as restic:
@@ -282,8 +284,10 @@ def restore_site(
     with _opened(repository, password_file, env_file) as restic:
         manifest = restoring.find_backup(restic, run)
         restored = restoring.restore_site(app.client, restic, manifest, addresses, emit)
-    if replace_nodes:
-        restoring.take_over(app.client, manifest.node, restored, emit)
+        if replace_nodes:
+            restoring.take_over(app.client, manifest.node, restored, emit)
+        is_alone = len(app.client.get("/nodes")) == 1
+        restoring.restore_replicated(app.client, restic, manifest, emit, is_alone=is_alone)
     emit(f"The swarm is restored from backup {manifest.run}. See `swarmlet service ls`.")
     if app.client.get("/swarm")["Spec"]["EncryptionConfig"]["AutoLockManagers"]:
         emit("So is the unlock key, which the next start asks for: see `swarmlet unlock-key` now.")

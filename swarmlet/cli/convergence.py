@@ -164,12 +164,16 @@ class Convergence:
     def _held_by_data(self, service: Document, now: float) -> str:
         """Name a replica that waits for the node with its volumes, once that has lasted."""
         held = next((one for one in service.get("Bindings") or () if one["Waiting"]), None)
+        stuck = (one for one in service.get("WaitingForVolumes") or () if one["Stuck"])
+        held = held or next(stuck, None)
         if held is None or self._held_since is None:
             self._held_since = now if held else None
         if held is None or self._held_since is None or now - self._held_since < BOUND_SECONDS:
             return ""
         replica, advice = f"{self._name}.{held['Slot']}", ""
-        if "--abandon-data" not in held["Waiting"]:
+        if "Stuck" in held:
+            advice = ". It starts when the volume is available, but this command stops waiting"
+        elif "--abandon-data" not in held["Waiting"]:
             advice = (
                 ". It starts when that node can run it, but this command stops waiting; `swarmlet "
                 f"service update --abandon-data {replica}` starts it elsewhere without that data"

@@ -24,6 +24,7 @@ from swarmlet.client.sync import ClientError
 from swarmlet.docker.parsing import parse_pair
 lazy from swarmlet.cli.members import human_rtt
 lazy from swarmlet.cli.service_show import show_tasks
+lazy from swarmlet.cli.volume_move import move_all_off
 lazy from swarmlet.cli.watch import watch_drain
 
 TYPE_CHECKING = False
@@ -180,6 +181,11 @@ _label_type = Parsed(parse_pair, "key=value")
     "--label-add", "added", type=_label_type, multiple=True, help="Set a label, such as zone=north."
 )
 @option("--label-rm", "removed", multiple=True, metavar="KEY", help="Remove a label, by its key.")
+@option(
+    "--move-volumes",
+    is_flag=True,
+    help="Before a drain, move the plain volumes of its replicas to other nodes.",
+)
 @option("-d", "--detach", is_flag=True, help="Do not wait until the node is drained.")
 @option("-q", "--quiet", is_flag=True, help="Show no progress.")
 @argument("name", metavar="NODE")
@@ -192,13 +198,15 @@ def update(
     witness: str | None,
     added: tuple[tuple[str, str], ...],
     removed: tuple[str, ...],
+    move_volumes: bool,
     detach: bool,
     quiet: bool,
 ) -> None:
     """Change the availability, the role or the labels of a node.
 
     With --availability drain it waits until the node's tasks have stopped.
-    Replicas that have data on the node do not move: they wait until it is active again.
+    Replicas with plain volumes on the node wait until it is active again, unless you give
+    --move-volumes. Replicated volumes move by themselves.
 
     swarmlet node update --availability drain h2
     swarmlet node update --label-add zone=north h2
@@ -207,11 +215,15 @@ def update(
         if availability in ("active", "pause"):
             raise Misuse("a witness runs no tasks: leave out --availability")
         availability = "drain"
+    if move_volumes and availability != "drain":
+        raise Misuse("--move-volumes goes with --availability drain")
     changes = {"Availability": availability, "Role": role}
     document = app.client.get(f"/nodes/{own_or(app, name)}")
     missing = [key for key in removed if key not in (document["Spec"].get("Labels") or {})]
     if missing:
         raise Misuse(f"--label-rm: node {name} has no label {missing[0]!r}")
+    if move_volumes:
+        move_all_off(app.client, document["ID"])
     if availability == "drain":
         _warn_of_volumes(app, document["ID"], name)
     _update(app, document, {k: v for k, v in changes.items() if v}, added, removed, witness)
@@ -222,6 +234,23 @@ def update(
         _warn_of_quorum(app)
     if availability == "drain" and not detach:
         watch_drain(app.client, document["ID"], name, quiet=quiet)
+        if not quiet:
+            _tell_of_copies(app, document["ID"], name)
+
+
+def _tell_of_copies(app: App, node: str, name: str) -> None:
+    with suppress(ClientError):  # an older leader has none
+        volumes = app.client.get("/swarmlet/replicated-volumes")
+        left = [
+            one["Name"]
+            for one in volumes
+            if any(copy["NodeID"] == node for copy in one["Status"]["Copies"])
+        ]
+        if left:
+            progress(
+                f"{name} keeps its copies of {', '.join(left)} until other nodes have them; see "
+                "`swarmlet volume ls --all-nodes`"
+            )
 
 
 def _warn_of_volumes(app: App, node: str, name: str) -> None:

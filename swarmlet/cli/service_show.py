@@ -106,6 +106,7 @@ def service_row(service: Mapping[str, Any], no_trunc: bool) -> dict[str, str]:
 def _waiting_text(service: Mapping[str, Any]) -> str:
     """Name the first replica that waits for its data."""
     waiting = [one for one in service.get("Bindings") or () if one["Waiting"]]
+    waiting = waiting or service.get("WaitingForVolumes") or []
     if not waiting:
         return ""
     others = f"; {len(waiting) - 1} more in `service ps`" if len(waiting) > 1 else ""

@@ -31,7 +31,7 @@ from swarmlet.cli.quorum import warn_of_few_managers, warn_of_quorum
 from swarmlet.cli.terminal import Meter
 from swarmlet.client.sync import ClientError, Refused
 from swarmlet.docker.parsing import parse_pair
-from swarmlet.docker.units import human_age
+from swarmlet.docker.units import human_age, parse_size
 from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.cli.convergence import rotation_lines
 lazy from swarmlet.cli.watch import watch_rotation
@@ -358,6 +358,14 @@ def _tell_grace_periods(app: App) -> None:
 @option("--gossip-key-life", type=DURATION, help="Time between two changes of the gossip key.")
 @_daemon_grace
 @_image_copies
+@option(
+    "--volume-copies",
+    type=Between(0, 3),
+    help="Replicate new named volumes of single replicas with so many copies; 0 turns that off.",
+)
+@option(
+    "--volume-size", type=Parsed(parse_size, "size"), help="Size of those volumes, such as 10g."
+)
 @option("--rotate-gossip-key", is_flag=True, help="Change the gossip key now.")
 @option(
     "--rotate-log-key",
@@ -377,6 +385,9 @@ def update(app: App, **options: Any) -> None:
     swarmlet update --task-history-limit 3
     """
     changes = _spec(options)
+    for name, field in (("volume_copies", "VolumeCopies"), ("volume_size", "VolumeSize")):
+        if options[name] is not None:
+            changes.setdefault("Swarmlet", {})[field] = options[name]
     gossip = any(options[name] for name in ("gossip_preset", "gossip_knobs"))
     gossip = gossip or options["gossip_key_life"] is not None
     rotations = {
@@ -388,6 +399,8 @@ def update(app: App, **options: Any) -> None:
 
     def changed(spec: dict[str, Any]) -> dict[str, Any]:
         own = {**spec["Swarmlet"], **changes.get("Swarmlet", {})}
+        if own.get("VolumeCopies") and not own.get("VolumeSize"):
+            raise Misuse("--volume-copies needs --volume-size, such as 10g")
         return {**spec, **changes, "Swarmlet": _gossip(own, options) if gossip else own}
 
     change_swarm(app, changed, **rotations)

@@ -297,6 +297,8 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "backup": ("volume:backup", "Save the files of a volume to a tar archive"),
             "restore": ("volume:restore", "Create a volume from such an archive"),
             "move": ("volume_move:move", "Move a volume and its replicas to another node"),
+            "update": ("volume_update:update", "Change the copies or the size of a volume"),
+            "promote": ("volume_update:promote", "Use another copy of a volume, even a stale one"),
             "rm": ("volume:rm", "Remove volumes"),
             "prune": (f"{_PRUNE}:prune_volumes", "Remove unused volumes"),
         },

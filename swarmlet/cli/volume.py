@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 from swarmlet.cli.app import App, Failure, Misuse, complain, emit
 from swarmlet.cli.common import (
     document_format_option,
@@ -21,7 +23,15 @@ from swarmlet.cli.declare import (
     refused_flag,
     refused_option,
 )
-from swarmlet.cli.output import by_name, human_size, inspect_each, label_fields, show
+from swarmlet.cli.output import (
+    ago,
+    by_name,
+    human_size,
+    inspect_each,
+    label_fields,
+    parse_time,
+    show,
+)
 from swarmlet.docker.parsing import parse_pairs
 lazy from swarmlet.cli.archives import write_archive
 lazy from swarmlet.client.sync import Unreachable
@@ -38,16 +48,16 @@ NOT_LISTED = dict.fromkeys(("Availability", "Group", "Links", "Size", "Status"),
 SWARM_COLUMNS = (
     ("VOLUME NAME", "Name"),
     ("NODE", "Node"),
+    ("COPIES", "Copies"),
     ("SIZE", "Size"),
     ("IN USE", "InUse"),
     ("SERVICES", "Services"),
+    ("LAST BACKUP", "LastBackup"),
     ("STATUS", "Status"),
 )
 
 
-CLUSTER_VOLUMES = (
-    "cluster volumes are not supported; for one that all nodes share use --opt type=nfs"
-)
+CLUSTER_VOLUMES = "cluster volumes are not supported; use --opt copies=2, or --opt type=nfs"
 
 
 def _node_option[F: Callable[..., Any]](text: str) -> Callable[[F], F]:
@@ -106,7 +116,10 @@ def create(
 ) -> None:
     """Create a volume, and print its name.
 
+    With the options copies (1 to 3) and size it is replicated, and survives the loss of a node.
+
     swarmlet volume create data
+    swarmlet volume create --opt copies=2 --opt size=10g data
     swarmlet volume create --opt type=nfs --opt o=addr=nas.lan --opt device=:/export/data shared
     """
     if name and named and name != named:
@@ -134,7 +147,7 @@ def create(
 def ls(
     app: App, all_nodes: bool, node: str | None, filters: Any, format_: str, quiet: bool
 ) -> None:
-    """List the volumes of this node, or of the swarm's nodes.
+    """List the volumes of this node and the replicated ones, or those of all nodes.
 
     The filters are name, label, driver and dangling. With --all-nodes or --node there are also node
     and service, and a volume is dangling only if neither a container nor a service has it.
@@ -165,10 +178,17 @@ def _list_in_swarm(app: App, filters: Any, format_: str, quiet: bool) -> None:
 
 
 def _swarm_row(document: dict[str, Any]) -> dict[str, Any]:
+    size = "N/A" if document["Size"] is None else human_size(document["Size"])
+    if "Capacity" in document:
+        size += f" / {document['Options']['size']}"
+    saved = document.get("LastBackup")
     return {
         **{key: document[key] for key in ("Driver", "Name", "Node", "NodeID", "Status")},
+        "Copies": ",".join(copy["Node"] for copy in document.get("Copies", ())),
+        "Health": document.get("Health", ""),
+        "LastBackup": ago(parse_time(saved), time.time()) if saved else "none",
         **label_fields(document["Labels"]),
-        "Size": "N/A" if document["Size"] is None else human_size(document["Size"]),
+        "Size": size,
         "InUse": {True: "yes", False: "no", None: "N/A"}[document["InUse"]],
         "Services": ",".join(document["Services"]),
     }

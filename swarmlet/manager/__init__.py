@@ -51,6 +51,7 @@ The map
     orchestration     orchestrator slots jobs updater updateorder losthosts reaper autoscaling
     scheduling        scheduler filters ranking constraints bindings stickynodes imageplatforms
     volumes           replication volumecopies volumeoptions volumerequests; plain ones: volumemoves
+                      volumeconversions
     allocation        allocator addresses ports subnets hostconflicts encryption
     dispatch          dispatcher sessions assignments assignmentitems assignmentdiffs nodetasks
                       draining imagecopies logretention

@@ -96,7 +96,7 @@ class Bindings:
         found = {}
         for row in self._with_abandoned:
             names = set(row.volumes) if row is own else mounted.intersection(row.volumes)
-            for node in row.abandoned:
+            for node in (*row.abandoned, *row.cancelled):
                 if stale := names - self._in_use_on[node]:
                     found[node] = tuple(sorted(stale))
         return found
@@ -126,11 +126,11 @@ class Bindings:
             return None
         cluster = self._state.cluster
         node, replica = max(copies, key=lambda copy: (recency_of(cluster, copy[1]), copy[0]))
-        return _binding(self._view, service, slot, node, replica.volumes)
+        return new_binding(self._view, service, slot, node, replica.volumes)
 
     def _on_node_of(self, service: Service, slot: int, tasks: Iterable[Task]) -> Binding | None:
         node = next((task.node for task in tasks if task.node), None)
-        return _binding(self._view, service, slot, node) if node and is_bound(service) else None
+        return new_binding(self._view, service, slot, node) if node and is_bound(service) else None
 
     def _shared(
         self, service: Service, slot: int, abandoned: Collection[NodeId], own: Binding | None
@@ -154,7 +154,7 @@ class Bindings:
             node = nodes.get(min(holders))
             is_allowed = node is None or not first_unmet(spec.task.placement, node)
             if is_claim(mount) or (len(holders) == 1 and is_allowed):
-                return _binding(self._view, service, slot, min(holders), (mount.source,))
+                return new_binding(self._view, service, slot, min(holders), (mount.source,))
         return None
 
     def _holders(
@@ -206,7 +206,7 @@ class Bindings:
 
     @cached_property
     def _with_abandoned(self) -> list[Binding]:
-        return [row for row in self._state.bindings.values() if row.abandoned]
+        return [row for row in self._state.bindings.values() if row.abandoned or row.cancelled]
 
     @cached_property
     def _in_use_on(self) -> defaultdict[NodeId, set[str]]:
@@ -236,14 +236,18 @@ def _fixed_names(mounts: Iterable[Mount]) -> set[str]:
 def _by_replica(view: View) -> dict[tuple[str, int], list[tuple[NodeId, Replica]]]:
     """The copies that nodes have reported, by the service's name and the slot."""
     found: dict[tuple[str, int], list[tuple[NodeId, Replica]]] = {}
+    replicated = {one.name for one in view.state.volumes.values() if not one.removed}
     for node, replicas in view.replicas.items():
         for replica in replicas if node in view.state.nodes else ():
+            if replicated and not replicated.isdisjoint(replica.volumes or ()):  # it was converted
+                plain = (name for name in replica.volumes or () if name not in replicated)
+                replica = replace(replica, volumes=tuple(plain))
             if replica.slot and replica.volumes != ():
                 found.setdefault(replica.key, []).append((node, replica))
     return found
 
 
-def _binding(
+def new_binding(
     view: View, service: Service, slot: int, node: NodeId, volumes: tuple[str, ...] | None = None
 ) -> Binding:
     """Without *volumes* from the node, they are named as in the spec."""
@@ -283,12 +287,17 @@ def waiting_text(binding: Binding, reason: str) -> str:
 def stale_text(view: View, copies: dict[NodeId, tuple[str, ...]]) -> str:
     """Explain why nodes with abandoned *copies* were passed over."""
     nodes = view.state.nodes
-    return "".join(
-        f"; node {name_of(nodes[node])} has an abandoned copy: run `swarmlet volume rm "
-        f"{' '.join(names)}` there to use that node again"
-        for node, names in sorted(copies.items())
-        if node in nodes
-    )
+    rows = view.state.bindings.values()
+
+    def text(node: NodeId, names: tuple[str, ...]) -> str:
+        name = name_of(nodes[node])
+        if any(node in row.cancelled and names[0] in row.volumes for row in rows):
+            command = f"swarmlet volume move --cancel {names[0]} {name}"
+            return f"; node {name} may have the copy of a cancelled move: `{command}` removes it"
+        command = f"swarmlet volume rm {' '.join(names)}"
+        return f"; node {name} has an abandoned copy: run `{command}` there to use that node again"
+
+    return "".join(text(node, names) for node, names in sorted(copies.items()) if node in nodes)
 
 
 def bound_replicas(
@@ -350,6 +359,7 @@ def abandon(view: View, draft: Draft, service: Service, slot: int | None) -> lis
         stored = state.bindings.get(binding.id)
         abandoned = tuple(sorted(stale.union([binding.node], stored.abandoned if stored else ())))
         free = replace(binding, service_id=service.id, node=NodeId(""), hostname="")
+        free = volumemoves.given_up(free)
         free = replace(free, move_id="", moving_to=NodeId(""), is_unreported=False)
         draft.put(replace(free, abandoned=abandoned, updated_at=view.now))
         for task in wanted:  # also one without a node: its successor has the current version
@@ -433,10 +443,11 @@ def _with_new_copy(
         # An older node reports read-only and remote volumes, too.
         if is_current and (replica.volumes or is_bound(service)):
             return replace(
-                _binding(view, service, replica.slot, node, replica.volumes),
+                new_binding(view, service, replica.slot, node, replica.volumes),
                 marks=replica.marks,
                 has_anonymous=replica.has_anonymous,
                 abandoned=tuple(other for other in row.abandoned if other != node) if row else (),
+                cancelled=row.cancelled if row else frozendict(),
             )
     return None
 
@@ -463,7 +474,7 @@ def _after_reports(
 
     node = row.node if row.is_unreported else holder(row.node)
     abandoned = tuple(filter(None, map(holder, row.abandoned)))
-    if not (node or abandoned):
+    if not (node or abandoned or row.cancelled.keys() & nodes.keys()):
         return None
     hostname = name_of(nodes[node]) if node in nodes else node and row.hostname
     return replace(row, node=node, hostname=hostname, abandoned=abandoned)

@@ -43,6 +43,7 @@ from swarmlet.manager import (
     networks,
     rootrotation,
     secrets,
+    volumerequests,
     witnesses,
 )
 from swarmlet.manager.allocator import Allocator
@@ -70,13 +71,13 @@ from swarmlet.manager.imagepins import (
 from swarmlet.manager.leadership import Leadership, new_gossip_key
 from swarmlet.manager.lookup import check_version, cluster_of, find_row, refuse_taken_name
 from swarmlet.manager.view import View
-from swarmlet.manager.volumemoves import Move
 from swarmlet.manager.writer import Unchanged, Writer
 from swarmlet.model import (
     Binding,
     Cluster,
     ClusterSpec,
     JoinToken,
+    Mount,
     Network,
     NetworkId,
     NetworkSpec,
@@ -170,6 +171,7 @@ class Control:
         registry_auth: str = "",
         ask_registry: bool = True,
         awaits_images: bool = False,
+        new_volumes: Mapping[str, Mount] = frozendict(),
     ) -> Service:
         """Create it; its nodes may show *registry_auth* (X-Registry-Auth) to the registry.
 
@@ -200,6 +202,7 @@ class Control:
                 due_at=now if wanted.schedule is not None else 0.0,
             )
             draft.put(service)
+            self._see_to_volumes(draft, service, None, new_volumes)
             return service
 
         await self._prepare_ingress(spec)
@@ -220,6 +223,7 @@ class Control:
         registry_auth: str = "",
         ask_registry: bool = True,
         awaits_images: bool = False,
+        new_volumes: Mapping[str, Mount] = frozendict(),
     ) -> Service:
         """Replace the spec of *service*; *rollback* goes back to the one before instead.
 
@@ -262,6 +266,7 @@ class Control:
                 draft.put(current)
                 return current
             changed = put_spec(draft, current, wanted, allocator, now, update=update)
+            self._see_to_volumes(draft, changed, current.spec, new_volumes)
             return hold_update(draft, changed, lacking)
 
         await self._prepare_ingress(spec)
@@ -288,14 +293,22 @@ class Control:
         self.warnings += bindings.abandon_notices(self.view, freed)
         logger.warning("data abandoned replicas=%s", ",".join(binding.id for binding in freed))
 
-    async def move_volume(self, step: Callable[[View, Draft, Move], None], move: Move) -> None:
-        """Write one *step* of volumemoves.py."""
+    async def change_volumes(self, step: Callable[[View, Draft], str | None]) -> None:
+        """Write one *step* of volumerequests.py, volumemoves.py or volumeconversions.py."""
 
         def write(state: ClusterState, draft: Draft) -> str:
-            step(dataclasses.replace(self.view, state=state), draft, move)
-            return move.id
+            return step(dataclasses.replace(self.view, state=state), draft) or ""
 
-        await self._remove(write)
+        await self._write(write)
+
+    def _see_to_volumes(
+        self, draft: Draft, service: Service, before: ServiceSpec | None, new: Mapping[str, Mount]
+    ) -> None:
+        if new or draft.state.volumes:
+            view = dataclasses.replace(self.view, state=draft.state)
+            ids = {name: (new_id(self._leadership.rng), mount) for name, mount in new.items()}
+            found = volumerequests.follow_service(view, draft, service, before, ids)
+            self.warnings += [text for text in found if text not in self.warnings]
 
     async def remove_service(self, service: ServiceId) -> None:
         def write(state: ClusterState, draft: Draft) -> Service:
@@ -422,6 +435,12 @@ class Control:
                 raise BadRequest(
                     f"node {name} is not down and can't be removed: run `swarmlet leave` on it, "
                     "or remove it with --force"
+                )
+            last = sorted(one.name for one in state.volumes.values() if one.in_sync == (node,))
+            if last and not force:
+                raise BadRequest(
+                    f"node {name} has the only up-to-date copy of volume {', '.join(last)}: bring "
+                    "it back, or remove it with --force"
                 )
             draft.delete(current)
             # It knows the keys of gossip: others take their place, one step after the other.

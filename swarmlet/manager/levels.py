@@ -25,6 +25,7 @@ from swarmlet.model import (
     TaskTemplate,
 )
 from swarmlet.model.objects import SINCE
+from swarmlet.model.replicatedvolumes import asks_for_copies, named_mounts
 from swarmlet.model.secretenv import is_file, placeholders
 
 #: The level of the previous release, the oldest whose nodes work beside ours.
@@ -70,12 +71,16 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         require(state, SAFE_DEFAULTS, "services with --offline move")
     if has_secret_variables(spec.task):
         require(state, SAFE_DEFAULTS, "secrets as variables")
+    if any(asks_for_copies(mount.driver_options) for mount in named_mounts(spec.task)):
+        require(state, SAFE_DEFAULTS, "replicated volumes")
 
 
 def check_settings(state: ClusterState, spec: ClusterSpec) -> None:
     """Refuse settings that an older manager would not follow. Raises BadRequest."""
     if spec.encrypt_networks:
         require(state, SAFE_DEFAULTS, "networks that are encrypted by default")
+    if spec.volume_copies:
+        require(state, SAFE_DEFAULTS, "replicated volumes")
 
 
 def has_secret_variables(template: TaskTemplate) -> bool:

@@ -99,6 +99,12 @@ class Mounts:
             return f"{WAITS}s {', '.join(names)} (they are not on one node yet)"
         return ""
 
+    def is_stuck(self, name: str) -> bool:
+        """Whether the volume stays unavailable until a user acts or a node comes back."""
+        if (volume := self.volumes.get(name)) is None:
+            return name in self.plain
+        return bool(volumecopies.why_unavailable(self.storage, volume))
+
     def _why_missing(self, name: str) -> str:
         if node := self.plain.get(name):
             return (
@@ -329,8 +335,8 @@ class _Planner:
         writers = {volume.writer for volume in group.volumes}
         if any(view.is_up(node) and _is_leaving(storage, node) for node in writers):
             return NO_NODE  # its daemon restarts, or it will soon be known to be down
-        if waiting or not all(writers):
-            return self._best_for(group, waiting or group.tasks)
+        if waiting:
+            return self._best_for(group, waiting)
         if not group.tasks and any(view.is_up(n) and storage.is_drained(n) for n in writers):
             reports = (storage.report(volume, volume.writer) for volume in group.volumes)
             if not any(report and report.in_use for report in reports):

@@ -4,6 +4,9 @@ Pure. `begin` marks the bindings, and no task is placed on the volume while they
 source stays authoritative until `commit` binds all of them to the target in one change. `cancel`
 removes the marks instead. A move has an id, so that a command which was overtaken by a
 cancellation cannot commit a copy that is stale. cli/volume_move.py copies the data in between.
+
+A replica's volumes move together. A move whose target is its source stops the replicas for a
+conversion (volumeconversions.py).
 """
 
 from __future__ import annotations
@@ -17,8 +20,9 @@ from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.filters import why_away
 from swarmlet.manager.hostconflicts import name_of
 from swarmlet.manager.view import View, is_wanted
-from swarmlet.model import Binding, Desired, Node, NodeId, Task
+from swarmlet.model import Binding, Desired, Node, NodeId, Service, Task
 from swarmlet.model.localvolumes import local_volumes
+from swarmlet.model.replicatedvolumes import volume_name
 from swarmlet.util.records import dataclass
 
 
@@ -30,10 +34,32 @@ class Move:
     id: str = ""
 
 
+def volumes_of(state: ClusterState, move: Move) -> list[str]:
+    """Return the volume, and all that replicas on the source use together with it."""
+    names, rows = {move.volume}, [row for row in state.bindings.values() if row.node == move.source]
+    services = {service.spec.name: service for service in state.services.values()}
+    while move.source != move.target:
+        linked = (row for row in rows if not names.isdisjoint(row.volumes))
+        if not (
+            more := {n for row in linked for n in _mounted(services.get(row.service), row)} - names
+        ):
+            break
+        names |= more
+    return sorted(names)
+
+
+def _mounted(service: Service | None, row: Binding) -> set[str]:
+    """The replica's plain volumes, also those that it only reads."""
+    mounts = local_volumes(service.spec, service.replicated) if service else []
+    names = (volume_name(mount.source, service, row.slot) for mount in mounts if service)
+    return {*row.volumes, *filter(None, names)}
+
+
 def bindings_of(state: ClusterState, move: Move) -> list[Binding]:
     """Return the bindings that follow the volume, also those of removed services."""
-    rows = state.bindings.values()
-    return [row for row in rows if row.node == move.source and move.volume in row.volumes]
+    names = set(volumes_of(state, move))
+    rows = (row for row in state.bindings.values() if not names.isdisjoint(row.volumes))
+    return [row for row in rows if row.node == move.source]
 
 
 def _tasks_of(state: ClusterState, move: Move) -> list[Task]:
@@ -56,16 +82,14 @@ def check(view: View, move: Move) -> None:
     state, rows = view.state, bindings_of(view.state, move)
     levels.require(state, levels.SAFE_DEFAULTS, "moves of volumes")
     source, target = _node(state, move.source), _node(state, move.target)
-    if source.id == target.id:
-        raise BadRequest(f"volume {move.volume} is on node {name_of(target)} already")
-    if reason := why_away(view, target):
+    if source.id != target.id and (reason := why_away(view, target)):
         raise BadRequest(f"node {name_of(target)} cannot take the volume ({reason})")
     for row in state.bindings.values():
         if not rows and move.source in row.abandoned and move.volume in row.volumes:
             raise BadRequest(f"the copy on node {name_of(source)} was abandoned by {row.id}")
     for row in rows:
         _check_replica(state, move, row, target)
-    slots = {(row.service, row.slot) for row in rows}
+    slots, names = {(row.service, row.slot) for row in rows}, volumes_of(state, move)
     for task in filter(is_wanted, state.tasks.values()):
         service = state.services.get(task.service)
         if service is None or task.node != move.source:
@@ -73,11 +97,10 @@ def check(view: View, move: Move) -> None:
         name, follows = service.spec.name, (service.spec.name, task.slot) in slots
         if follows and service.spec.is_job:
             raise BadRequest(f"job {name} uses volume {move.volume}: wait until it has ended")
-        if not follows and any(
-            one.source == move.volume for one in local_volumes(service.spec, service.replicated)
-        ):
+        mounts = local_volumes(service.spec, service.replicated)
+        if not follows and (used := [one.source for one in mounts if one.source in names]):
             raise BadRequest(
-                f"service {name} uses volume {move.volume} but is not bound to it, so it would not "
+                f"service {name} uses volume {used[0]} but is not bound to it, so it would not "
                 "follow: it is global, only reads, has `--offline move`, or is still starting"
             )
 
@@ -94,15 +117,16 @@ def _check_replica(state: ClusterState, move: Move, row: Binding, target: Node) 
     if row.move_id and row.moving_to != move.target:
         raise BadRequest(f"{row.id} waits for another move: {advice(state, row)}")
     service = next((one for one in state.services.values() if one.spec.name == row.service), None)
-    mounted = (
-        [one.source for one in local_volumes(service.spec, service.replicated)] if service else []
-    )
-    names = {*row.volumes, *(name for name in mounted if name and "{{" not in name)}
-    if others := sorted(names - {move.volume}):
-        raise BadRequest(
-            f"{row.id} also has {', '.join(others)} on that node; a replica with several volumes "
-            "cannot be moved"
-        )
+    if move.source == move.target:
+        mounts = local_volumes(service.spec) if service else []
+        if service and all(
+            volume_name(one.source, service, row.slot) != move.volume for one in mounts
+        ):
+            raise BadRequest(
+                f"service {row.service} does not mount volume {move.volume} by that name, so it "
+                "would not follow its copies: add such a mount first"
+            )
+        return
     if service and (unmet := first_unmet(service.spec.task.placement, target)):
         raise BadRequest(
             f"node {name_of(target)} does not meet the constraint {unmet} of service "
@@ -112,6 +136,8 @@ def _check_replica(state: ClusterState, move: Move, row: Binding, target: Node) 
 
 def advice(state: ClusterState, row: Binding) -> str:
     """Say how to go on with the move that has marked *row*."""
+    if row.moving_to == row.node:
+        return "if `swarmlet volume update --copies` no longer runs, repeat it"
     node = state.nodes.get(row.moving_to)
     command = f"swarmlet volume move {row.volumes[0]} {name_of(node) if node else row.moving_to}"
     return f"if `{command}` no longer runs, repeat it, or add --cancel"
@@ -129,8 +155,8 @@ def begin(view: View, draft: Draft, move: Move) -> None:
         draft.put(replace(task, desired=Desired.SHUTDOWN, updated_at=view.now))
 
 
-def commit(view: View, draft: Draft, move: Move) -> None:
-    """Bind the replicas to the target, which has the whole volume. Raises BadRequest.
+def stopped_bindings(view: View, move: Move) -> list[Binding]:
+    """Return the bindings, whose replicas have stood still during this move. Raises BadRequest.
 
     The id is empty for a volume that had no replicas when its copy began.
     """
@@ -140,9 +166,16 @@ def commit(view: View, draft: Draft, move: Move) -> None:
     check(view, move)
     if not is_stopped(view.state, move):
         raise BadRequest(f"a task that uses volume {move.volume} has not stopped")
-    for row in rows:
+    return rows
+
+
+def commit(view: View, draft: Draft, move: Move) -> None:
+    """Bind the replicas to the target, which has all their volumes. Raises BadRequest."""
+    if move.source == move.target:
+        raise BadRequest(f"volume {move.volume} is on that node already")
+    for row in stopped_bindings(view, move):
         moved = replace(
-            _unmarked(view, row),
+            unmarked(view, _without_cancelled(row, move.target)),
             node=move.target,
             hostname=name_of(view.state.nodes[move.target]),
             abandoned=tuple(sorted({*row.abandoned, move.source} - {move.target})),
@@ -157,8 +190,26 @@ def cancel(view: View, draft: Draft, move: Move) -> None:
     if not rows:
         raise BadRequest(f"no replica waits for that move of volume {move.volume}")
     for row in rows:
-        draft.put(_unmarked(view, row))
+        draft.put(unmarked(view, given_up(row)))
 
 
-def _unmarked(view: View, row: Binding) -> Binding:
+def given_up(row: Binding) -> Binding:
+    """Remember the target of an unfinished move: its copy is stale once the replica runs again."""
+    if row.moving_to in ("", row.node):
+        return row
+    return replace(row, cancelled=frozendict({**row.cancelled, row.moving_to: row.move_id}))
+
+
+def forget(view: View, draft: Draft, move: Move) -> None:
+    """Note that the target of a cancelled move has no copy of it any more."""
+    for row in view.state.bindings.values():
+        if move.id and row.cancelled.get(move.target) == move.id:
+            draft.put(_without_cancelled(row, move.target))
+
+
+def _without_cancelled(row: Binding, node: NodeId) -> Binding:
+    return replace(row, cancelled=frozendict({n: i for n, i in row.cancelled.items() if n != node}))
+
+
+def unmarked(view: View, row: Binding) -> Binding:
     return replace(row, move_id="", moving_to=NodeId(""), updated_at=view.now)

@@ -8,16 +8,16 @@ from swarmlet.docker.units import parse_size
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import MountType, ReplicatedVolume, ServiceSpec
 from swarmlet.model.replicatedvolumes import (
-    MIB,
+    MANUAL,
     asks_for_copies,
     check_copies,
     check_size,
     is_resolvable,
+    whole_mib,
 )
 from swarmlet.util.numerals import is_number
 
 OPTIONS = ("copies", "size", "failover")
-MANUAL = "manual"
 
 
 def read_replication(options: Mapping[str, str]) -> ReplicatedVolume | None:
@@ -53,24 +53,10 @@ def read_size(text: str) -> int:
     return whole_mib(size)
 
 
-def whole_mib(size: int) -> int:
-    return -(-size // MIB) * MIB
-
-
 def read_failover(text: str) -> bool:
     if text not in ("auto", MANUAL):
         raise SpecError("volume option failover", f"{text[:40]!r} is neither auto nor manual")
     return text == MANUAL
-
-
-def write_size(size: int) -> str:
-    units = (("t", 40), ("g", 30), ("m", 20))
-    return next((f"{size >> n}{unit}" for unit, n in units if size % (1 << n) == 0), str(size))
-
-
-def write_options(volume: ReplicatedVolume) -> dict[str, str]:
-    options = {"copies": str(volume.copies), "size": write_size(volume.size)}
-    return options | ({"failover": MANUAL} if volume.manual_failover else {})
 
 
 def check_service(spec: ServiceSpec) -> None:

@@ -17,7 +17,7 @@ from swarmlet.manager.filters import why_away
 from swarmlet.manager.replication import Mounts, by_name, new_volume, why_not_allowed
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.manager.volumecopies import NO_NODE, Storage
-from swarmlet.manager.volumeoptions import read_replication, write_size
+from swarmlet.manager.volumeoptions import read_replication
 from swarmlet.model import (
     Mount,
     NodeId,
@@ -37,6 +37,7 @@ from swarmlet.model.replicatedvolumes import (
     is_resolvable,
     named_mounts,
     volume_name,
+    write_size,
 )
 
 #: Added to the epoch of a record in doubt: copies that are away may have seen later ones.

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+lazy import hashlib
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.model.objects import BackupSchedule, Node, NodeId, NodeState
@@ -51,6 +52,16 @@ def check_timing(every: float, keep: Mapping[str, int]) -> None:
     if not keep or not all(rule in KEEP_RULES and 0 < n < 10**6 for rule, n in keep.items()):
         reason = f"give a number above 0 for some of {', '.join(KEEP_RULES)}, as in daily=7"
         raise SpecError("keep", reason)
+
+
+def volume_key(node: str, name: str) -> str:
+    """A short key for a volume in the schedule's record. A replicated one has no *node*."""
+    return hashlib.blake2b(f"{node}/{name}".encode(errors="replace"), digest_size=6).hexdigest()
+
+
+def saved_at(schedules: Iterable[BackupSchedule], node: str, name: str) -> float:
+    """When the run began that saved the volume last; 0.0 if none has."""
+    return next((one.saved.get(volume_key(node, name), 0.0) for one in schedules), 0.0)
 
 
 def runner_of(

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Mapping
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.model.objects import NodeId, Service
+from swarmlet.model.objects import NodeId, ReplicatedVolume, Service
 from swarmlet.model.specs import Mount, MountType, TaskTemplate
 from swarmlet.util.records import dataclass
 
@@ -18,6 +18,7 @@ COPIES_MAX = 3
 #: Replicated volumes in one swarm. Every node is sent the records of all of them.
 VOLUMES_MAX = 500
 MIB = 1 << 20
+MANUAL = "manual"  # the value of the option `failover` that sets `manual_failover`
 SIZE_MIN, SIZE_MAX = 32 * MIB, 8 << 40
 
 #: The templates in a volume's name that the leader can fill in before it places a task.
@@ -38,6 +39,20 @@ def check_copies(copies: int, path: str) -> None:
 def check_size(size: int, path: str) -> None:
     if not SIZE_MIN <= size <= SIZE_MAX:
         raise SpecError(path, "must be a size from 32m to 8t, such as 10g")
+
+
+def whole_mib(size: int) -> int:
+    return -(-size // MIB) * MIB
+
+
+def write_size(size: int) -> str:
+    units = (("t", 40), ("g", 30), ("m", 20))
+    return next((f"{size >> n}{unit}" for unit, n in units if size % (1 << n) == 0), str(size))
+
+
+def write_options(volume: ReplicatedVolume) -> dict[str, str]:
+    options = {"copies": str(volume.copies), "size": write_size(volume.size)}
+    return options | ({"failover": MANUAL} if volume.manual_failover else {})
 
 
 def named_mounts(template: TaskTemplate) -> Iterator[Mount]:
@@ -65,15 +80,20 @@ def volume_name(source: str, service: Service, slot: int) -> str:
     return name if NAME.fullmatch(name) else ""
 
 
-def is_name_of(source: str, service: Service, name: str) -> bool:
-    """Whether *source* means the volume *name* in any slot."""
+def slot_of(source: str, service: Service, name: str) -> int:
+    """Return the first slot in which *source* means the volume *name*; 0 if there is none."""
     start = next((one for one in _FIELD.finditer(source) if one[1].startswith("Task")), None)
     if start is None:
-        return volume_name(source, service, 0) == name
+        return int(volume_name(source, service, 0) == name)
     prefix = volume_name(source[: start.start()], service, 0)
     digits = re.match(r"[0-9]{1,9}", name.removeprefix(prefix))
     numbers = (int(digits[0][:n]) for n in range(1, len(digits[0]) + 1)) if digits else ()
-    return any(volume_name(source, service, s) == name for n in numbers for s in (n, n + 1))
+    slots = (slot for number in numbers for slot in (number, number + 1))
+    return next((slot for slot in slots if volume_name(source, service, slot) == name), 0)
+
+
+def is_name_of(source: str, service: Service, name: str) -> bool:
+    return slot_of(source, service, name) > 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,6 +15,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.values import plain_path
 from swarmlet.model.devices import REQUEST
 from swarmlet.model.networkoptions import LAN_MODES
+from swarmlet.model.replicatedvolumes import check_copies, check_size
 from swarmlet.model.specs import (
     HOST_GATEWAY,
     HOST_NETWORK,
@@ -485,6 +486,10 @@ def read_mtu(text: str, path: str) -> int:
 
 
 def check_cluster(spec: ClusterSpec) -> None:
+    if spec.volume_copies:
+        check_copies(spec.volume_copies, "swarmlet.volume_copies")
+    if spec.volume_copies or spec.volume_size:
+        check_size(spec.volume_size, "swarmlet.volume_size")
     if not HEARTBEAT_MIN <= spec.heartbeat <= HEARTBEAT_MAX:
         raise SpecError(
             "dispatcher.heartbeat_period",

@@ -131,6 +131,7 @@ class Deployment:
         self._touched: set[str] = set()
         #: What the check has found for a plan: warnings, and by service the images that change.
         self._foreseen: list[str] = []
+        self._replicated: dict[str, list[str]] = {}  # the volumes of each service that are so
         self._new_images: dict[str, list[str]] = {}
 
     def plan(self) -> Plan:
@@ -229,6 +230,7 @@ class Deployment:
         }
         answer = ask_leader(self._client, "service", body, query=query, headers=headers) or {}
         self._foreseen += answer.get("Warnings") or ()
+        self._replicated[name] = answer.get("Replicated") or []
         for old, new in zip(had, asked, strict=False):
             tag, _, digest = old.partition("@")
             pinned = answer.get("Images", {}).get(new, old)
@@ -262,7 +264,7 @@ class Deployment:
             if self._changes["service", name].verb != KEEP:
                 images = (container["Image"] for container in all_containers(spec))
                 declared = [path for image in images for path in volumes_of(image)]
-                if volumes := binding_volumes(spec, declared):
+                if volumes := binding_volumes(spec, declared, self._replicated.get(name, ())):
                     yield f"service {name}: each replica is bound to its node by {volumes}"
 
     def _volumes_of(self, image: str) -> list[str]:

@@ -7,7 +7,7 @@ daemon reads them, and what is left is a difference.
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field, replace
 from pathlib import PurePosixPath
 from typing import Any
@@ -130,12 +130,14 @@ def _check(spec: Document, present: Present) -> None:
         raise SpecError(f"service {spec['Name']}: {exc.path}", exc.reason) from None
 
 
-def binding_volumes(spec: Document, image_volumes: Iterable[str]) -> str:
+def binding_volumes(
+    spec: Document, image_volumes: Iterable[str], replicated: Collection[str] = ()
+) -> str:
     """Name the volumes that will bind the replicas of a service to their nodes; "" if none will."""
     read = read_service_spec(named(spec, Present({}, {}, {}, {})))
     if not isinstance(read.mode, Replicated | ReplicatedJob):
         return ""
-    volumes = [mount.source or mount.target for mount in data_volumes(read)]
+    volumes = [mount.source or mount.target for mount in data_volumes(read, replicated)]
     if keeps_anonymous_volumes(read):
         targets = [mount.target for one in read.task.containers for mount in one.mounts]
         paths = map(PurePosixPath, image_volumes)

@@ -20,7 +20,6 @@ from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
 from swarmlet.manager.levels import OLDEST
 from swarmlet.manager.networks import unlist_ingress
 from swarmlet.manager.view import View
-from swarmlet.manager.volumemoves import Move
 from swarmlet.model import (
     Cluster,
     ClusterId,
@@ -190,7 +189,7 @@ class FakeCluster:
         *,
         registry_auth: str = "",
         ask_registry: bool = True,
-        awaits_images: bool = False,
+        **_: object,
     ) -> Service:
         check_service(spec)
         spec = self._resolve(spec)
@@ -262,10 +261,9 @@ class FakeCluster:
         self.settle()
         return self.state.services[service]
 
-    async def move_volume(self, step: Callable[[View, Draft, Move], None], move: Move) -> None:
+    async def change_volumes(self, step: Callable[[View, Draft], str | None]) -> None:
         draft = Draft(self.state)
-        step(self.view, draft, move)
-        self.commit(draft)
+        self.commit(draft, step(self.view, draft) or "")
 
     async def abandon_data(self, service: ServiceId, slot: int | None) -> None:
         draft = Draft(self.state)

@@ -7,7 +7,8 @@ from dataclasses import replace
 import pytest
 
 from swarmlet.cluster.state import Draft
-from swarmlet.manager import volumerequests
+from swarmlet.fields.errors import SpecError
+from swarmlet.manager import volumeconversions, volumemoves, volumerequests
 from swarmlet.manager.errors import BadRequest, Conflicting
 from swarmlet.manager.replication import by_name
 from swarmlet.manager.volumecopies import REBUILD_AFTER
@@ -359,6 +360,84 @@ def test_a_name_that_holds_plain_data_is_never_taken():
     other = start(swarm, spec_of(COPIED, name="other"))
     assert (swarm.running(other), dict(swarm.state.volumes)) == ([], {})
     assert "node n1 has a plain volume of that name" in swarm.why()
+
+
+def test_the_default_is_for_new_volumes_of_single_replicas():
+    swarm = Swarm(1)
+    start(swarm, spec_of(replace(DATA, source="old"), name="other"))
+    cluster = swarm.state.cluster
+    swarm.write(replace(cluster, spec=replace(cluster.spec, volume_copies=2, volume_size=GIB)))
+
+    def applies(spec):
+        return bool(list(volumerequests.mounts_by_default(swarm.state, spec)))
+
+    assert applies(spec_of())
+    assert applies(spec_of(replace(DATA, source="data-{{.Task.Slot}}"), replicas=3))
+    for spec in (
+        spec_of(replicas=2),
+        spec_of(mode=Global()),
+        spec_of(offline=OfflinePolicy.MOVE),
+        *(spec_of(replace(DATA, source=name)) for name in ("", "old", "{{.Task.ID}}")),
+        spec_of(replace(DATA, driver_options={"size": "1g"})),
+        spec_of(replace(DATA, driver_options={"type": "nfs", "device": ":/data"})),
+    ):
+        assert not applies(spec)
+
+
+def test_a_converted_replica_waits_until_the_old_volume_is_gone_and_is_then_free_or_bound():
+    swarm = Swarm(2)
+    db = start(swarm, spec_of())
+    move = volumemoves.Move("data", "n1", "n1", "first")
+    swarm.create("copy")
+    swarm.ask(volumemoves.begin, move)
+    swarm.ask(volumeconversions.replicate, move, copy="copy", holder="held")
+    assert (swarm.running(db), dict(swarm.state.bindings)) == ([], {})
+    swarm.ask(volumerequests.hold, "data", "")
+    swarm.lose("n1")
+    swarm.tick(10)
+    assert swarm.nodes_of(db) == ["n2"]
+
+    swarm.find_again("n1")
+    move = volumemoves.Move("data", "n2", "n2", "second")
+    swarm.ask(volumerequests.hold, "data", "second")
+    swarm.ask(volumeconversions.unreplicate, move, aside="aside")
+    swarm.new_leader()
+    swarm.tick(30)
+    assert swarm.running(db) == []
+    swarm.ask(volumeconversions.finish, move, aside="aside")
+    assert (swarm.nodes_of(db), dict(swarm.state.volumes)) == (["n2"], {})
+    swarm.lose("n2")
+    swarm.tick(30)
+    assert swarm.running(db) == []
+
+
+def test_a_restore_replaces_a_volume_only_if_no_node_may_have_it():
+    swarm, db = database(nodes=4)
+    swarm.create("restored", near="n3")
+    swarm.lose("n1")
+    swarm.lose("n2")
+    with pytest.raises(Conflicting, match="copy on node n1, n2"):
+        swarm.ask(volumerequests.replace_lost, "data", "restored")
+    swarm.remove_node("n1")
+    swarm.remove_node("n2")
+    swarm.ask(volumerequests.replace_lost, "data", "restored")
+    assert (swarm.nodes_of(db), swarm.volume().id) == (["n3"], "id-restored")
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"copies": "0"},
+        {"copies": "4"},
+        {"size": "1m"},
+        {"size": "x"},
+        {"type": "nfs"},
+        {"failover": ""},
+    ],
+)
+def test_wrong_options_are_refused(options):
+    with pytest.raises(SpecError, match=next(iter(options))):
+        read_replication(OPTIONS | options)
 
 
 def test_a_removed_volume_is_forgotten_when_its_last_copy_is():

@@ -6,7 +6,7 @@ import pytest
 
 from swarmlet.cluster.state import Draft
 from swarmlet.manager.errors import BadRequest
-from swarmlet.manager.volumemoves import Move, begin, cancel, commit
+from swarmlet.manager.volumemoves import Move, begin, cancel, commit, forget, volumes_of
 from swarmlet.model import ContainerTemplate, Global, NodeId, Replicated
 from tests.manager.test_bindings import DATA, on_busy_node, only_on, spec_of, start
 from tests.manager.world import with_task
@@ -91,6 +91,31 @@ def test_a_second_move_of_the_same_volume_is_refused():
 TWO = ContainerTemplate(image="db:1", mounts=(DATA, replace(DATA, source="wal", target="/wal")))
 
 
+def test_the_volumes_of_a_replica_move_together_with_all_that_use_them():
+    site, db = on_busy_node(with_task(spec_of(), container=TWO))
+    archiver = start(site, spec_of(TWO.mounts[1], name="archiver"))
+    assert volumes_of(site.state, MOVE) == ["data", "wal"]
+    take(site, begin)
+    take(site, commit)
+    assert site.nodes_of(db) == site.nodes_of(archiver) == ["n2"]
+
+
+def test_no_replica_starts_on_what_a_cancelled_move_may_have_left():
+    site, db = on_busy_node()
+    take(site, begin)
+    site.lose("n2")
+    take(site, cancel)
+    site.find_again("n2")
+    site.lose("n1")
+    site.new_leader()
+    site.tick(10)
+    site.abandon(db)
+    assert site.running(db) == []
+    assert "`swarmlet volume move --cancel data n2`" in " ".join(site.explanations.values())
+    take(site, forget)
+    assert site.nodes_of(db) == ["n2"]
+
+
 @pytest.mark.parametrize(
     ("spec", "prepare", "reason"),
     [
@@ -98,7 +123,6 @@ TWO = ContainerTemplate(image="db:1", mounts=(DATA, replace(DATA, source="wal", 
         (spec_of(), lambda site: site.lose("n2"), "down"),
         (spec_of(), lambda site: site.edit_node("n2", witness=True), "witness"),
         (with_task(spec_of(), placement=only_on("n1")), lambda _: None, "constraint"),
-        (with_task(spec_of(), container=TWO), lambda _: None, "also has wal"),
         (spec_of(mode=Global()), lambda _: None, "would not follow"),
     ],
 )

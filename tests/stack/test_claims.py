@@ -231,3 +231,15 @@ def test_an_exported_share_is_read_with_its_name() -> None:
         exported = kubernetes_text("default", dict(present.service), present)
         assert applied(exported) == applied(source)
         assert (ANNOTATION in exported) == (ANNOTATION in source)
+
+
+CLASS = "{kind: StorageClass, metadata: {name: safe}, parameters: {copies: '3'}}\n---\n"
+
+
+@pytest.mark.parametrize(("name", "copies"), [("replicated", "2"), ("safe", "3")])
+def test_a_storage_class_makes_a_claim_a_replicated_volume(name: str, copies: str) -> None:
+    asked = claim(f"storageClassName: {name}, resources: {{requests: {{storage: 2Gi}}}}")
+    spec, _ = applied(CLASS + asked + user())
+    driver = mount_of(spec)["VolumeOptions"]["DriverConfig"]
+    assert driver["Options"] == {"copies": copies, "size": "2g"}
+    assert "needs a size" in refusals(CLASS + claim(f"storageClassName: {name}") + user(), spec)

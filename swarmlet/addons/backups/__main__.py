@@ -61,6 +61,7 @@ def main() -> int:
     message = restic.without_secrets(message)
     sys.stdout.write(f"{run.id} {outcome} {message}\n")
     result = {"ID": run.id, "StartedAt": run.started_at, "Outcome": outcome, "Message": message}
+    result |= run.saved_volumes()
     is_stored = _report(client, result | {key: order[key] for key in ("Request", "RepositoryID")})
     return 0 if is_stored and outcome == COMPLETE and not message else 1
 

@@ -42,7 +42,7 @@ class Snapshot:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Volume:
     name: str
-    node: str
+    node: str  # "" for a replicated volume, which is saved once
     hostname: str
     is_used: bool = False  # by a service
     labels: Mapping[str, str] = field(default_factory=dict)
@@ -52,7 +52,7 @@ class Volume:
 
     @property
     def file(self) -> str:
-        return f"{self.node}-{self.name[:200]}.tar"
+        return f"{self.node or 'replicated'}-{self.name[:200]}.tar"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,13 +112,15 @@ def removable(
 
 
 def volumes_for_host(manifest: Manifest) -> tuple[list[Volume], list[Volume]]:
-    """Return the volumes that a restored manager gets, and those that it does not get.
+    """Return the plain volumes that a restored manager gets, and those that it does not get.
 
     A host has one volume of a name. One that a service uses goes first, and then the manager's
     own. Between equal claims of other nodes nothing is guessed.
     """
     by_name: defaultdict[str, list[Volume]] = defaultdict(list)
-    for one in manifest.volumes:
+    plain = [one for one in manifest.volumes if one.node]
+    replicated = {one.name for one in manifest.volumes if not one.node}
+    for one in (one for one in plain if one.name not in replicated):
         by_name[one.name].append(one)
     chosen: list[Volume] = []
     for same in by_name.values():
@@ -127,4 +129,4 @@ def volumes_for_host(manifest: Manifest) -> tuple[list[Volume], list[Volume]]:
         if len(rivals) == 1 and rivals[0].run:
             chosen += rivals
     taken = {(one.node, one.name) for one in chosen}
-    return chosen, [one for one in manifest.volumes if (one.node, one.name) not in taken]
+    return chosen, [one for one in plain if (one.node, one.name) not in taken]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import secrets
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 
@@ -10,6 +11,8 @@ from swarmlet.addons.backups import catalog
 from swarmlet.addons.backups.catalog import Manifest, Snapshot, Volume
 from swarmlet.addons.backups.restic import BackupError, Restic
 from swarmlet.client.sync import Client, ClientError
+
+REPLICATED = "/swarmlet/replicated-volumes"
 
 
 def read_manifest(restic: Restic, snapshot: Snapshot) -> Manifest:
@@ -37,19 +40,83 @@ def _local_volumes(client: Client) -> set[str]:
 
 
 def restore_volume(client: Client, restic: Restic, volume: Volume, name: str) -> None:
-    """Fill this host's volume *name*, which must be new or empty."""
+    """Fill the volume *name*, which must be new or empty, or a replicated one that is lost."""
+    if not volume.node and client.get("/info")["Swarm"].get("ControlAvailable"):
+        _restore_replicated(client, restic, volume, name)
+        return
     is_new = name not in _local_volumes(client)
     if is_new:
-        body = {"Name": name, "Labels": volume.labels, "DriverOpts": volume.options}
+        options = volume.options if volume.node else {}  # without a manager it becomes plain
+        body = {"Name": name, "Labels": volume.labels, "DriverOpts": options}
         client.post("/volumes/create", body)
     if not volume.snapshot:
         return
     try:
-        with closing(restic.read(volume.snapshot, volume.file)) as pieces:
-            b"".join(client.stream("PUT", f"/swarmlet/volumes/{name}/archive", pieces=pieces))
+        _fill(client, restic, volume, name)
     except BaseException:
         _remove(client, [name] if is_new else [])
         raise
+
+
+def _fill(client: Client, restic: Restic, volume: Volume, name: str) -> None:
+    with closing(restic.read(volume.snapshot, volume.file)) as pieces:
+        b"".join(client.stream("PUT", f"/swarmlet/volumes/{name}/archive", pieces=pieces))
+
+
+def _restore_replicated(client: Client, restic: Restic, volume: Volume, name: str) -> None:
+    """Fill a new volume, and give it the *name* when it is whole, so no task sees a part of it.
+
+    The leader refuses that while any node may have a copy of a volume with that name.
+    """
+    known = {one["Name"]: one["Status"]["Health"] for one in client.get(REPLICATED)}
+    if name in _local_volumes(client) and known.get(name) != "unavailable":
+        _fill(client, restic, volume, name)  # refused unless it is empty
+        return
+    copy = f"{name[:150]}.restoring-{secrets.token_hex(4)}"
+    body = {"Name": copy, "Labels": volume.labels, "DriverOpts": volume.options}
+    client.post("/volumes/create", body)
+    try:
+        _fill(client, restic, volume, copy)
+        client.post(f"{REPLICATED}/{name}/replace", copy=copy)
+    except BaseException:
+        client.close()  # a connection may be in the middle of a call
+        _remove(client, [copy])
+        raise
+
+
+def restore_replicated(
+    client: Client,
+    restic: Restic,
+    manifest: Manifest,
+    say: Callable[[str], None],
+    *,
+    is_alone: bool,
+) -> None:
+    """Restore the replicated volumes of a site whose state is back, if no other node is left.
+
+    Their tasks wait meanwhile, since the restored managers trust no copy (manager/volumecopies.py).
+    """
+    failed = []
+    for one in (one for one in manifest.volumes if not one.node):
+        if not one.snapshot:
+            say(f"Replicated volume {one.name} is not in the backup.")
+        elif not is_alone:
+            say(
+                f"Replicated volume {one.name} is not restored, since other nodes may have newer "
+                f"copies. Use one with `swarmlet volume promote {one.name} NODE`, or remove those "
+                "nodes and use `swarmlet backup restore-volume`."
+            )
+        else:
+            try:
+                _restore_replicated(client, restic, one, one.name)
+            except (ClientError, BackupError) as exc:
+                failed.append(f"volume {one.name} is not restored: {exc}")
+                continue
+            older = "" if one.run == manifest.run else f", from the older backup {one.run}"
+            say(f"Restored replicated volume {one.name}{older}.")
+    if failed:
+        advice = "the rest of the site is; go on with `swarmlet backup restore-volume`"
+        raise BackupError("; ".join([*failed, advice]))
 
 
 def _remove(client: Client, names: Iterable[str]) -> None:

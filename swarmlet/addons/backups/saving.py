@@ -13,7 +13,7 @@ from swarmlet.addons.backups.catalog import Manifest, Snapshot, Volume
 from swarmlet.addons.backups.restic import BackupError, Restic
 from swarmlet.addons.backups.restoring import read_manifest
 from swarmlet.client.sync import Client, ClientError, Refused
-from swarmlet.model.backups import COMPLETE, PARTIAL
+from swarmlet.model.backups import COMPLETE, PARTIAL, volume_key
 
 
 class Run:
@@ -24,6 +24,7 @@ class Run:
         self._restic = restic
         self._cluster = ""  # as a tag
         self._problems: list[str] = []
+        self._volumes: tuple[Volume, ...] = ()  # once the manifest is stored
 
     def make(self, repository_id: str, keep: Mapping[str, int]) -> tuple[str, str]:
         """Return the outcome and what went wrong. Raises if no backup was made."""
@@ -46,11 +47,22 @@ class Run:
         manifest = Manifest(run=self.id, node=node, state=state, volumes=volumes)
         tags = [*self._tags(), "manifest", f"outcome={outcome}", *uses]
         restic.save(catalog.MANIFEST_FILE, tags, manifest.write())
+        self._volumes = volumes
         try:
             self._remove_old(keep)
         except BackupError as exc:
             self._problems.append(f"old backups were not removed: {exc}")
         return outcome, "; ".join(self._problems)
+
+    def saved_volumes(self) -> dict[str, list[str]]:
+        """For the result: the volumes that this run has saved, and those with an older copy."""
+        found: dict[str, list[str]] = {"Saved": [], "Kept": []}
+        for one in self._volumes:
+            if one.snapshot:
+                found["Saved" if one.run == self.id else "Kept"].append(
+                    volume_key(one.node, one.name)
+                )
+        return found if self._volumes else {}
 
     def _tags(self) -> list[str]:
         return [self._cluster, f"run={self.id}"]
@@ -65,7 +77,9 @@ class Run:
         volumes = tuple(filter(None, map(self._save_volume, rows)))
         if not self._problems or not (earlier := catalog.manifests(self._snapshots())):
             return volumes
-        answered = {row["NodeID"] for row in rows if row["InUse"] is not None}
+        answered = {
+            row["NodeID"] for row in rows if row["InUse"] is not None and "Copies" not in row
+        }
         nodes = self._client.get("/nodes") if listing["Warnings"] else ()
         silent = {node["ID"] for node in nodes} - answered
         before = read_manifest(self._restic, earlier[-1])
@@ -75,21 +89,26 @@ class Run:
         """Return None for a volume that needs no backup."""
         volume = Volume(
             name=row["Name"],
-            node=row["NodeID"],
+            node="" if "Copies" in row else row["NodeID"],
             hostname=row["Node"],
             is_used=bool(row["Services"]),
         )
         what = f"volume {volume.name} of node {volume.hostname} was not saved"
         if "abandoned by" in row["Status"]:
             return None
+        if row.get("Health") == "pending" or (not volume.node and ".converting-" in volume.name):
+            return None
+        if row.get("Health") == "unavailable":
+            self._problems.append(f"{what}: {row['Status']}")
+            return volume
         if row["InUse"] is None:  # its node did not answer
             if not volume.is_used:
                 return None
             self._problems.append(f"{what}: {row['Status']}")
             return volume
-        path = f"/swarmlet/nodes/{volume.node}/volumes/{volume.name}"
+        path = f"/swarmlet/nodes/{row['NodeID']}/volumes/{volume.name}"
         try:
-            options = self._client.get(path)["Options"] or {}
+            options = row.get("Options") or self._client.get(path)["Options"] or {}
             snapshot = ""
             if not options.keys() & {"type", "device"}:
                 pieces = self._client.stream("GET", f"{path}/archive", query={"stale": True})

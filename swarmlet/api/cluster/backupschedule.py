@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import replace
+from itertools import islice
 
 from swarmlet.api.cluster.lookup import find_node
 from swarmlet.api.convert.node import node_name
@@ -21,6 +22,8 @@ from swarmlet.manager.kinds import Delete
 from swarmlet.model import BackupResult, BackupSchedule, NodeId, Table, backups
 
 MESSAGE_MAX = 2000
+#: Volumes whose last backup is remembered.
+SAVED_MAX = 5000
 
 
 def _stored(call: Call) -> BackupSchedule | None:
@@ -77,7 +80,7 @@ async def put(call: Call) -> Answer:
     backups.check_access(row.repository, row.password, row.variables)
     backups.check_timing(row.every, row.keep)
     if before is not None and before.repository_id == row.repository_id:
-        row = replace(row, last=before.last, complete_at=before.complete_at)
+        row = replace(row, last=before.last, complete_at=before.complete_at, saved=before.saved)
     await call.control.put(row)
     return Response(200)
 
@@ -104,13 +107,18 @@ async def record_result(call: Call) -> Answer:
         outcome=fields.text("Outcome"),
         message=fields.text("Message")[:MESSAGE_MAX],
     )
+    saved = row.saved
+    if fields.has("Saved"):  # the keys of this run's volumes, and of those it has an older copy of
+        kept = {key: saved[key] for key in fields.texts("Kept") if key in saved}
+        new = dict.fromkeys((key[:12] for key in fields.texts("Saved")), last.started_at)
+        saved = frozendict(islice((new | kept).items(), SAVED_MAX))
     fields.done()
     if last.outcome not in (backups.COMPLETE, backups.PARTIAL, backups.FAILED):
         raise ApiError(400, "Outcome: is not complete, partial or failed")
     if not 0 < last.started_at < 2**35:
         raise ApiError(400, "StartedAt: is not a time in seconds since 1970")
     complete_at = last.started_at if last.outcome == backups.COMPLETE else row.complete_at
-    await call.control.put(replace(row, last=last, complete_at=complete_at))
+    await call.control.put(replace(row, last=last, complete_at=complete_at, saved=saved))
     return Response(200)
 
 

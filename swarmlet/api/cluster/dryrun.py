@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from swarmlet.api.cluster.mountchecks import ask_nodes, check_mounts
+from swarmlet.api.cluster.mountchecks import ask_nodes, check_mounts, check_replicated
 from swarmlet.api.cluster.secrets import Payloads
 from swarmlet.api.cluster.services import check_spec, preview_images
 from swarmlet.api.convert.network import read_network_spec
@@ -22,7 +22,9 @@ from swarmlet.http.exchange import Answer, json_response
 from swarmlet.manager import levels, secrets
 from swarmlet.manager.constraints import first_unmet
 from swarmlet.manager.ports import Ports
-from swarmlet.model import Config, Secret, Service, Table
+from swarmlet.manager.replication import by_name
+from swarmlet.model import Config, NodeId, Secret, Service, Table
+from swarmlet.model.replicatedvolumes import named_mounts
 from swarmlet.model.validation import check_network_spec, check_service
 
 
@@ -46,9 +48,13 @@ async def service(call: Call) -> Answer:
     running = {one.image for one in current.spec.task.containers} if current else set()
     is_same = fields.flag("SameTasks") and all(one.image in running for one in pinned.values())
     warnings = [] if is_same else await check_mounts(call, spec, current)
+    new_volumes = await check_replicated(call, spec, warnings)
     warnings += [one.warning for one in pinned.values() if one.warning]
+    defaults, known = {mount.source for mount in new_volumes.values()}, by_name(state)
+    sources = {mount.source for mount in named_mounts(spec.task)}
+    replicated = sorted(defaults | (sources & {*known, *(current.replicated if current else ())}))
     images = {asked: one.image for asked, one in pinned.items()}
-    return json_response({"Images": images, "Warnings": warnings})
+    return json_response({"Images": images, "Warnings": warnings, "Replicated": replicated})
 
 
 async def network(call: Call) -> Answer:
@@ -72,10 +78,13 @@ async def volumes(call: Call) -> Answer:
         placement = spec.task.placement
         eligible[spec.name] = [id_ for id_, one in nodes.items() if not first_unmet(placement, one)]
     answers = await ask_nodes(call, nodes, [], list(fields.texts("Names")))
-    labels = {
+    labels: dict[NodeId, dict[str, dict[str, str]]] = {
         id_: {name: dict(volume.labels) for name, volume in one.volumes.items()}
         for id_, one in answers.items()
     }
+    for name, volume in by_name(call.view.state).items():  # any node can get these
+        for id_ in nodes if name in fields.texts("Names") else ():
+            labels.setdefault(id_, {})[name] = dict(volume.labels)
     names = {id_: node_name(node, id_) for id_, node in nodes.items()}
     return json_response({"Nodes": names, "Eligible": eligible, "Volumes": labels})
 

@@ -20,8 +20,10 @@ from swarmlet.docker.wellknown import is_docker_socket
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
+from swarmlet.manager import volumerequests
 from swarmlet.manager.constraints import may_keep
-from swarmlet.manager.errors import BadRequest, ControlError
+from swarmlet.manager.errors import BadRequest, ControlError, Unavailable
+from swarmlet.manager.replication import Mounts, by_name
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     NAMESPACE,
@@ -30,9 +32,11 @@ from swarmlet.model import (
     NodeId,
     Replicated,
     Service,
+    ServiceId,
     ServiceSpec,
     TaskState,
 )
+from swarmlet.model.replicatedvolumes import asks_for_copies, named_mounts
 from swarmlet.util.records import dataclass
 
 #: Seconds that a node has for its answer, besides the time on the wire.
@@ -102,6 +106,50 @@ async def check_mounts(call: Call, spec: ServiceSpec, current: Service | None) -
     return warnings
 
 
+async def check_replicated(call: Call, spec: ServiceSpec, warnings: list[str]) -> dict[str, Mount]:
+    """Return the volumes that the swarm's default creates for *spec*, and add to *warnings*.
+
+    Raises Conflicting if *spec* asks for copies of a volume that exists as a plain one.
+    """
+    state, service = call.view.state, Service(id=ServiceId(""), spec=spec)
+    asked = (one for one in named_mounts(spec.task) if asks_for_copies(one.driver_options))
+    mounts = [*volumerequests.mounts_by_default(state, spec), *asked]
+    new = {name: one for one in mounts for name in volumerequests.names_asked(service, one)}
+    for name in by_name(state) if new else ():
+        new.pop(name, None)
+    if not new:
+        return {}
+    holders, silent = await plain_holders(call, list(new))
+    for name, node in holders.items():
+        if new[name].driver_options:
+            raise volumerequests.name_taken(name, node)
+        warnings.append(
+            f"volume {name} exists on node {node} and is not replicated; `swarmlet volume update "
+            "--copies` converts it"
+        )
+    plain = {new[name].source for name in holders}
+    found = {n: one for n, one in new.items() if not one.driver_options and one.source not in plain}
+    if found and silent:
+        raise Unavailable(
+            f"{_named(call.view, silent)} did not say whether it has a volume {min(found)}, which "
+            "would be replaced by a replicated one; try again in a moment"
+        )
+    return found
+
+
+async def plain_holders(call: Call, names: list[str]) -> tuple[dict[str, str], list[NodeId]]:
+    """Return those *names* that are plain volumes, each with a node; and the nodes that are silent.
+
+    Of nodes that are down, only the volumes of services are known.
+    """
+    view = call.view
+    answers = await ask_nodes(call, view.state.nodes, [], names)
+    holders = {name: node for name, node in Mounts(view).plain.items() if name in names}
+    for id_, answer in answers.items():
+        holders |= dict.fromkeys(answer.volumes, node_name(view.state.nodes[id_], id_))
+    return holders, [id_ for id_ in view.state.nodes if view.is_up(id_) and id_ not in answers]
+
+
 def _mounts(spec: ServiceSpec, kind: MountType) -> Iterator[Mount]:
     """Those of *kind* whose source is the same for every task."""
     for container in spec.task.containers:
@@ -122,7 +170,8 @@ def _with_options(spec: ServiceSpec, current: Service | None) -> dict[str, Mappi
     mounts = list(_mounts(spec, MountType.VOLUME))
     plain = (one for one in mounts if one.source in had and NAMESPACE in one.labels)
     given = (one for one in mounts if one.driver_options)
-    return {one.source: one.driver_options for one in (*plain, *given)}
+    found = {one.source: one.driver_options for one in (*plain, *given)}
+    return {name: options for name, options in found.items() if not asks_for_copies(options)}
 
 
 def _differs(volume: Volume | None, options: Mapping[str, str]) -> bool:

@@ -16,14 +16,14 @@ from urllib.parse import quote
 import trio
 
 from swarmlet.api.backend import LocalNode
-from swarmlet.api.cluster import volumelist
+from swarmlet.api.cluster import replicatedvolumes, volumelist
 from swarmlet.api.cluster.lookup import find_node
 from swarmlet.api.cluster.volumelist import Volume
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.host import volumes as local
 from swarmlet.api.http.call import Call, Handler, Route
 from swarmlet.api.http.filters import parse_filters
-from swarmlet.api.http.forwarding import forward
+from swarmlet.api.http.forwarding import forward, look_at_leader
 from swarmlet.api.http.rights import Right
 from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
@@ -32,6 +32,7 @@ from swarmlet.http.exchange import Answer, ApiError, Response, json_object_respo
 from swarmlet.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.manager import levels
 from swarmlet.manager.errors import ControlError, NotFound, Unavailable, Unclear
+from swarmlet.manager.view import View
 from swarmlet.model import Node, NodeId, NodeState
 
 #: Seconds that a node has to list its volumes, and then to measure them, besides the round trips.
@@ -92,10 +93,29 @@ async def list_all(call: Call) -> Answer:
             warnings.append(f"node {name} did not answer ({reason}); {only_known}")
         elif id_ in survey.unmeasured:
             warnings.append(f"node {name} did not tell the sizes of its volumes in time")
-        rows += volumelist.write_rows(id_, name, owners[id_], absence or survey.volumes[id_])
+        rows += volumelist.write_rows(state, id_, name, owners[id_], absence or survey.volumes[id_])
         await trio.lowlevel.checkpoint()
+    for row in map(volumelist.write_replicated_row, await _replicated(call.node, state)):
+        if "node" not in filters or any(copy["NodeID"] in names for copy in row["Copies"]):
+            rows.append(row)
     rows = volumelist.filter_rows(rows, filters)
     return await json_object_response({"Volumes": rows, "Warnings": warnings})
+
+
+async def _replicated(node: LocalNode, state: ClusterState) -> list[dict[str, Any]]:
+    """The replicated volumes. Only the leader knows what the nodes report about their copies."""
+    if not state.volumes:
+        return []
+    if node.control is not None:
+        return replicatedvolumes.describe_all(node.control.view)
+    status, found = await look_at_leader(
+        node, replicatedvolumes.PATH, seconds=LIST_SECONDS, bytes_max=ANSWER_BYTES_MAX
+    )
+    if status == 200:
+        return list(found)
+    return replicatedvolumes.describe_all(
+        node.last_known[0] if node.last_known else View(state=state)
+    )
 
 
 def _nodes_meant(state: ClusterState, names: dict[NodeId, str], reference: str) -> list[NodeId]:

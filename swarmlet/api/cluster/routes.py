@@ -13,6 +13,7 @@ from swarmlet.api.cluster import (
     nodes,
     nodevolumes,
     recovery,
+    replicatedvolumes,
     secrets,
     services,
     swarm,
@@ -32,6 +33,7 @@ ROUTES: tuple[Route, ...] = (
     *services.ROUTES,
     *volumes.BINDING_ROUTES,
     *nodevolumes.ROUTES,
+    *replicatedvolumes.ROUTES,
     *dryrun.ROUTES,
     *mountsources.ROUTES,  # only a swarm's leader asks for these
     *tasks.ROUTES,

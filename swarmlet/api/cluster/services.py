@@ -14,9 +14,9 @@ from swarmlet.agent.taskconfig import high_id_notices
 from swarmlet.agent.templates import has_templates
 from swarmlet.agent.validation import check_asked
 from swarmlet.api.cluster.lookup import error_of, find_service
-from swarmlet.api.cluster.mountchecks import check_mounts
+from swarmlet.api.cluster.mountchecks import check_mounts, check_replicated
 from swarmlet.api.cluster.redaction import mask_service
-from swarmlet.api.cluster.volumes import write_bindings
+from swarmlet.api.cluster.volumes import write_bindings, write_waiting
 from swarmlet.api.convert.service import (
     discarded_of_service,
     read_service_spec,
@@ -42,6 +42,7 @@ from swarmlet.docker.times import timestamp
 from swarmlet.engine.names import generate
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
+from swarmlet.manager import volumeoptions
 from swarmlet.manager.bindings import Bindings
 from swarmlet.manager.constraints import may_start
 from swarmlet.manager.errors import NoPreviousSpec, SpecError
@@ -63,7 +64,7 @@ from swarmlet.model import (
     TaskState,
     UpdatePhase,
 )
-from swarmlet.model.localvolumes import is_replaced_when_lost
+from swarmlet.model.localvolumes import has_replicated_volumes, is_replaced_when_lost
 lazy from swarmlet.images.credentials import decode_credentials_untrusted
 
 # A job that waits for its schedule. Docker has no such state.
@@ -118,7 +119,9 @@ async def list_services(call: Call) -> Answer:
     services = [s for s in view.state.services.values() if _matches(s, filters)]
     services.sort(key=lambda service: service.spec.name)
     with_status = call.request.query.flag("status")
-    needs_tasks = with_status or any(waits_for_schedule(one) or has_home(one) for one in services)
+    needs_tasks = with_status or any(
+        waits_for_schedule(one) or has_home(one) or has_replicated_volumes(one) for one in services
+    )
     bindings = Bindings(view)
     tasks = by_service(view.state.tasks.values()) if needs_tasks else {}
 
@@ -135,6 +138,7 @@ async def list_services(call: Call) -> Answer:
 
 
 async def check_spec(spec: ServiceSpec) -> None:
+    volumeoptions.check_service(spec)
     if has_templates(spec.task):
         await trio.to_thread.run_sync(check_asked, spec)
     else:
@@ -150,6 +154,7 @@ async def create_service(call: Call) -> Sequence[str]:
     await check_spec(spec)
     # Docker's clients count on a service being created whatever its nodes have.
     warnings = await check_mounts(call, spec, None) if call.request.is_of_own_cli else []
+    new_volumes = await check_replicated(call, spec, warnings)
     control = call.control
     control.see_own_host(await call.node.engine.network.surroundings.look())
     await control.create_service(
@@ -157,6 +162,7 @@ async def create_service(call: Call) -> Sequence[str]:
         registry_auth=_registry_auth(call),
         ask_registry=_asks_registry(call, spec),
         awaits_images=not call.request.is_of_own_cli,  # as Docker; our commands refuse a typo
+        new_volumes=new_volumes,
     )
     return [*control.warnings, *warnings, *_warnings_of(spec, body)]
 
@@ -219,6 +225,7 @@ async def update_service(call: Call) -> Sequence[str]:
         await check_spec(spec)
         if not query.flag("ifChanged"):  # a deployment has had its dry run
             spec, warnings = await _before_replacing(call, spec, service)
+    new_volumes = {} if is_rollback else await check_replicated(call, spec, warnings)
     control = call.control
     await control.update_service(
         service.id,
@@ -230,6 +237,7 @@ async def update_service(call: Call) -> Sequence[str]:
         registry_auth=_registry_auth(call),
         ask_registry=_asks_registry(call, spec, login_of(service, spec.task)),
         awaits_images=not call.request.is_of_own_cli,
+        new_volumes=new_volumes,
     )
     warnings += [*control.warnings, *_warnings_of(spec, {} if is_rollback else body)]
     if (scale := spec.autoscale) and spec.mode != service.spec.mode and not is_rollback:
@@ -442,6 +450,8 @@ def _write(
         document["JobStatus"]["LastExecution"] = last_execution(service, tasks)
     if has_home(service) and (bound := write_bindings(view, bindings, service, tasks)):
         document["Bindings"] = bound
+    if has_replicated_volumes(service) and (waiting := write_waiting(view, service, tasks)):
+        document["WaitingForVolumes"] = waiting
     return document | error_of(service, view)
 
 

@@ -23,10 +23,13 @@ from swarmlet.api.http.filters import (
     with_pattern,
 )
 from swarmlet.cluster.state import ClusterState
+from swarmlet.docker.times import timestamp
 from swarmlet.engine.templates import task_words
 from swarmlet.engine.volumes.options import DRIVER
+from swarmlet.manager.replication import by_name
 from swarmlet.manager.view import is_wanted
-from swarmlet.model import MountType, NodeId, Service, Task
+from swarmlet.model import MountType, NodeId, Service, Table, Task
+from swarmlet.model.backups import saved_at
 from swarmlet.util.records import dataclass
 
 FILTERS = ("dangling", "driver", "label", "name", "node", "service")
@@ -82,6 +85,7 @@ class Owners:
 def owners_by_node(state: ClusterState) -> dict[NodeId, Owners]:
     """Return an entry for each node, also for a removed one that a replica is still bound to."""
     found = {node: Owners() for node in state.nodes}
+    replicated = by_name(state).keys()
     existing = {service.spec.name for service in state.services.values()}
     for row in state.bindings.values():
         if row.node:
@@ -98,7 +102,7 @@ def owners_by_node(state: ClusterState) -> dict[NodeId, Owners]:
         if service is not None and task.node in state.nodes:
             owners = found[task.node]
             owners.tasks[task.id] = service.spec.name
-            for volume in _named_volumes(state, service, task):
+            for volume in set(_named_volumes(state, service, task)) - replicated:
                 owners.using[volume].add(service.spec.name)
     return found
 
@@ -122,12 +126,13 @@ def _named_volumes(state: ClusterState, service: Service, task: Task) -> Iterato
 
 
 def write_rows(
-    node: NodeId, name: str, owners: Owners, answer: Mapping[str, Volume] | str
+    state: ClusterState, node: NodeId, name: str, owners: Owners, answer: Mapping[str, Volume] | str
 ) -> Iterator[dict[str, Any]]:
     """Yield the rows of one node. *answer* is its volumes, or the status that says why not."""
     absence = answer if isinstance(answer, str) else ""
     volumes = dict.fromkeys(owners.known_volumes(), Volume()) if isinstance(answer, str) else answer
     for volume in sorted(volumes):
+        saved = saved_at(state.rows(Table.BACKUP_SCHEDULE).values(), node, volume)
         yield {
             "Name": volume,
             "Driver": DRIVER,
@@ -138,7 +143,22 @@ def write_rows(
             "InUse": volumes[volume].in_use,
             "Services": owners.services(volume),
             "Status": "; ".join(filter(None, (absence, owners.status(volume)))),
+            "LastBackup": timestamp(saved) if saved else None,
         }
+
+
+def write_replicated_row(document: Mapping[str, Any]) -> dict[str, Any]:
+    """The one row of a replicated volume, from the leader's *document*. Its node is the writer."""
+    status = document["Status"]
+    return {
+        **{key: document[key] for key in ("Name", "Driver", "Options")},
+        **{key: status[key] for key in ("NodeID", "Node", "InUse", "Services", "Health", "Copies")},
+        "Labels": document["Labels"] or {},
+        "Size": status["Used"],
+        "Capacity": status["Size"],
+        "Status": ": ".join(filter(None, (status["Health"], status["Message"]))),
+        "LastBackup": status["LastBackup"],
+    }
 
 
 def filter_rows(rows: list[dict[str, Any]], filters: Filters) -> list[dict[str, Any]]:

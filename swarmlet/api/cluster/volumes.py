@@ -7,7 +7,8 @@ A node asks this before it prunes its volumes. It cannot tell by itself: a servi
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 from swarmlet.api.cluster.lookup import find_service
@@ -15,9 +16,10 @@ from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
 from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
-from swarmlet.manager import volumemoves
-from swarmlet.manager.bindings import Bindings, bound_replicas
-from swarmlet.manager.view import View
+from swarmlet.manager import volumeconversions, volumemoves
+from swarmlet.manager.bindings import WAITS, Bindings, bound_replicas
+from swarmlet.manager.replication import Mounts
+from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import Binding, MountType, NodeId, Service, Task
 
 _ACTION = re.compile(r"\{\{(.*?)\}\}", re.DOTALL)
@@ -72,13 +74,6 @@ async def abandon_data(call: Call) -> Sequence[str]:
     return control.warnings
 
 
-_MOVE_STEPS = {
-    "begin": volumemoves.begin,
-    "commit": volumemoves.commit,
-    "cancel": volumemoves.cancel,
-}
-
-
 async def move_volume(call: Call) -> Answer:
     """Take one step of `volume move`, and say how the move stands. `look` and `check` only read."""
     query, step, control = call.request.query, call.params["step"], call.control
@@ -86,17 +81,38 @@ async def move_volume(call: Call) -> Answer:
     move = volumemoves.Move(query.text("volume"), source, target, query.text("id"))
     if not (source and target and move.volume) or (step == "begin" and not move.id):
         raise ApiError(400, "a move needs a volume, a source and a target, and an id to begin")
-    if step in _MOVE_STEPS:
-        await control.move_volume(_MOVE_STEPS[step], move)
+    copy, holder = query.text("copy"), query.text("holder")
+    steps: dict[str, Callable[..., None]] = {
+        "begin": volumemoves.begin,
+        "commit": volumemoves.commit,
+        "cancel": volumemoves.cancel,
+        "forget": volumemoves.forget,
+        "replicate": partial(volumeconversions.replicate, copy=copy, holder=holder),
+        "unreplicate": partial(volumeconversions.unreplicate, aside=copy),
+        "finish": partial(volumeconversions.finish, aside=copy),
+    }
+    if step in steps:
+        await control.change_volumes(partial(steps[step], move=move))
+    elif step == "check-plain":
+        volumeconversions.check_plain(control.view, move.volume)
+    elif step == "check-unused":
+        volumeconversions.check_unused(control.view, move.volume)
     elif step == "check":
         volumemoves.check(control.view, move)
     elif step != "look":
         raise ApiError(404, f"a move has no step {step!r}")
     state = control.view.state
     rows = volumemoves.bindings_of(state, move)
+    cancelled = [
+        r for r in state.bindings.values() if target in r.cancelled and move.volume in r.volumes
+    ]
     return json_response(
         {
             "ID": next((row.move_id for row in rows if row.moving_to == target), ""),
+            "Cancelled": cancelled[0].cancelled[target] if cancelled else "",
+            "Volumes": sorted(
+                {*volumemoves.volumes_of(state, move)}.union(*(row.volumes for row in cancelled))
+            ),
             "Replicas": sorted(row.id for row in rows),
             "Stopped": volumemoves.is_stopped(state, move),
         }
@@ -109,6 +125,17 @@ def write_bindings(
     """The bound replicas of *service*. `Waiting` says why a replica does not run on its node."""
     found = bound_replicas(view, bindings, service, tasks)
     return [{**_write(binding), "Waiting": waits} for binding, waits in found]
+
+
+def write_waiting(view: View, service: Service, tasks: Iterable[Task]) -> list[dict[str, Any]]:
+    """The replicas of *service* that wait for a replicated volume, and why."""
+    mounts, found = Mounts(view), []
+    for task in sorted(filter(is_wanted, tasks), key=lambda task: task.slot):
+        text = "" if task.node else view.explanations.get(task.id, "")
+        if task.slot and text.startswith(WAITS) and (names := mounts.names_of(service, task)):
+            is_stuck = any(map(mounts.is_stuck, names))
+            found.append({"Slot": task.slot, "Waiting": text, "Stuck": is_stuck})
+    return found
 
 
 def _write(binding: Binding) -> dict[str, Any]:

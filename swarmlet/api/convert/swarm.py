@@ -15,6 +15,7 @@ from swarmlet.docker.times import nanoseconds, timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model import Availability, Cluster, ClusterSpec, LogDriver
+from swarmlet.model.replicatedvolumes import whole_mib
 lazy from swarmlet.manager.rootrotation import RootInfo, is_rotating, newest_root
 
 #: What the docker client sends when no address was given: the daemon's own choice holds.
@@ -120,6 +121,9 @@ def _read_spec(fields: Fields, current: ClusterSpec) -> ClusterSpec:
         changes["gossip_key_life"] = extension.seconds("GossipKeyLife", current.gossip_key_life)
         changes["daemon_grace"] = extension.seconds("DaemonGrace", current.daemon_grace)
         changes["image_copies"] = extension.integer("ImageCopies", current.image_copies, least=1)
+        changes["volume_copies"] = extension.integer("VolumeCopies", current.volume_copies, least=0)
+        size = extension.integer("VolumeSize", current.volume_size, least=0)
+        changes["volume_size"] = whole_mib(size)
         changes["encrypt_networks"] = extension.flag("EncryptNetworks", current.encrypt_networks)
         if extension.has("GossipKnobs"):
             changes["gossip_knobs"] = extension.text_map("GossipKnobs")
@@ -157,6 +161,11 @@ def write_cluster_spec(spec: ClusterSpec) -> dict[str, Any]:
             "DaemonGrace": nanoseconds(spec.daemon_grace),
             "ImageCopies": spec.image_copies,
             "EncryptNetworks": spec.encrypt_networks,
+            **(
+                {"VolumeCopies": spec.volume_copies, "VolumeSize": spec.volume_size}
+                if spec.volume_size
+                else {}
+            ),
         },
     }
 

@@ -19,6 +19,7 @@ from swarmlet.engine.volumes.store import Volumes
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_response
+from swarmlet.model.replicatedvolumes import asks_for_copies
 from swarmlet.util.unusable import BadVolume
 
 PATH = "/swarmlet/mounts"
@@ -44,7 +45,8 @@ async def look_for_sources(
 def _describe(volumes: Volumes, names: Iterable[str]) -> dict[str, Any]:
     found = {}
     for name in names:
-        if (record := volumes.find(name)) is not None:
+        record = volumes.find(name)
+        if record is not None and not asks_for_copies(record.options):
             data = volumes.data(name)
             found[name] = {
                 "Labels": dict(record.labels),

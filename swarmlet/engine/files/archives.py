@@ -306,8 +306,12 @@ async def receive_path(
         raise
 
 
-async def receive_volume(data: Path, receive: Callable[[], Awaitable[bytes]]) -> int:
+async def receive_volume(
+    data: Path, receive: Callable[[], Awaitable[bytes]], base: str = ""
+) -> int:
     """Fill the empty volume at *data* with all of the archive, for good, or with nothing of it.
+
+    *base* is as for tarin.restore().
 
     Returns how many device nodes were left out. Raises Conflict, Invalid, Forbidden, OSError.
     """
@@ -315,7 +319,7 @@ async def receive_volume(data: Path, receive: Callable[[], Awaitable[bytes]]) ->
 
     def write(pipe: int, root: int) -> None:
         nonlocal devices
-        devices = _copy(threads, read_volume, root, pipe)
+        devices = _copy(threads, partial(read_volume, base=base), root, pipe)
         move_in(Path(f"/proc/self/fd/{root}"))  # the volume may have been saved before its move
 
     def work(pipe: int) -> None:

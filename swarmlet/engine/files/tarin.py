@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import stat
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, suppress
@@ -26,7 +27,7 @@ from swarmlet.engine.files.rootfs import (
     mount_of,
     open_in,
 )
-from swarmlet.engine.files.tarout import volume_keeps_xattr
+from swarmlet.engine.files.tarout import SENT_BEFORE, volume_keeps_xattr
 from swarmlet.files.acls import set_acls
 from swarmlet.files.trees import sorted_names
 from swarmlet.images.compression import decompress
@@ -90,12 +91,14 @@ def extract_for_build(
     _run(_DeviceSkipper(root, path, owner), read)
 
 
-def restore(root: int, read: Callable[[int], bytes]) -> int:
+def restore(root: int, read: Callable[[int], bytes], base: str = "") -> int:
     """Put the backup of a volume into the directory *root*; return how many devices were left out.
+
+    The directory *base* has the files that were sent before (engine/volumes/precopy.py).
 
     Raises as extract(); Invalid also if the archive lacks its end.
     """
-    restorer = _Restorer(root)
+    restorer = _Restorer(root, base)
     _run(restorer, read)
     return restorer.devices
 
@@ -225,8 +228,9 @@ class _DeviceSkipper(_Extractor):
 class _Restorer(_Extractor):
     _keeps = staticmethod(volume_keeps_xattr)
 
-    def __init__(self, root: int) -> None:
+    def __init__(self, root: int, sent_before: str) -> None:
         super().__init__(root, "", False, None, HOST_OWNERS)
+        self._sent_before = sent_before
         self.devices = 0
 
     def _read(self, blocks: Blocks) -> None:
@@ -239,6 +243,24 @@ class _Restorer(_Extractor):
                     self.place(entry, reader.content())
         if not reader.has_end:
             raise BadLayer("it is cut off before its end")
+
+    def _make_file(self, parent: int, entry: Entry, content: Iterator[memoryview]) -> int:
+        if SENT_BEFORE not in entry.xattrs:
+            return super()._make_file(parent, entry, content)
+        name = os.fsdecode(entry.xattrs[SENT_BEFORE])
+        source, size = f"{self._sent_before}/{name}", name.rpartition("-")[2]
+        is_name = self._sent_before and re.fullmatch(r"[0-9-]{1,100}", name)
+        found = os.lstat(source) if is_name and os.path.lexists(source) else None
+        if found is None or not stat.S_ISREG(found.st_mode) or str(found.st_size) != size:
+            raise Invalid(f"{entry.name!r} was not sent before")
+        self._create(parent, entry, partial(os.link, source, dst_dir_fd=parent))
+        handle = os.open(entry.path[-1], os.O_RDONLY | os.O_NOFOLLOW, dir_fd=parent)
+        try:
+            self._dress(handle, entry)
+            os.utime(handle, ns=(entry.mtime_ns, entry.mtime_ns))
+        finally:
+            os.close(handle)
+        return found.st_size
 
     def _set_xattrs(self, file: int | str, entry: Entry) -> None:
         super()._set_xattrs(file, entry)

@@ -46,6 +46,9 @@ MADE_UP = {"proc", "sysfs", "cgroup", "cgroup2", "devtmpfs", "debugfs", "tracefs
 #: linux/capability.h: struct vfs_cap_data, and vfs_ns_cap_data with the id of a root.
 CAPABILITY_2, CAPABILITY_3 = struct.Struct("<5I"), struct.Struct("<6I")
 
+#: Sent like an extended attribute: the name under which an earlier archive had the file's content.
+SENT_BEFORE = "swarmlet.sent-before"
+
 Write = Callable[[bytes], object]
 
 
@@ -185,7 +188,7 @@ class TarOut:
                 " unpacked again; shorten or remove it"
             )
         if file != -1:
-            entry.pax_headers = _xattrs(file, self.owners, self.keeps)
+            entry.pax_headers = {**entry.pax_headers, **_xattrs(file, self.owners, self.keeps)}
         if self.latest is not None:
             entry.mtime = min(entry.mtime, self.latest)
         self.write(encode_head(entry))

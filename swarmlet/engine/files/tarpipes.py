@@ -110,6 +110,6 @@ def read_path(view: View, path: str, keep_kinds: bool, user: str, pipe: int) -> 
     look(view, work, writes=True)
 
 
-def read_volume(root: int, pipe: int) -> int:
+def read_volume(root: int, pipe: int, base: str = "") -> int:
     """Return how many device nodes were left out."""
-    return restore(root, partial(os.read, pipe))
+    return restore(root, partial(os.read, pipe), base)

@@ -109,7 +109,7 @@ def _walk(view: Folder, copier: _Copier) -> None:
     look(view, lambda root: add_volume(copier, root))
 
 
-def _in_memory() -> frozenset[int]:
+def in_memory() -> frozenset[int]:
     """The file systems, by st_dev, whose pages are never clean: their ctimes miss mmap's writes."""
     mounts = (one for one in mounts_in(read_mountinfo()) if one.fstype in ("tmpfs", "ramfs"))
     return frozenset(os.makedev(*map(int, one.device.split(":"))) for one in mounts)
@@ -133,7 +133,7 @@ class _Copier(TarOut):
     complete: bool = True
     comes_back: bool = True
     keeps: Callable[[str], bool] = volume_keeps_xattr
-    _without_ctime: frozenset[int] = field(default_factory=_in_memory)
+    _without_ctime: frozenset[int] = field(default_factory=in_memory)
     _shown_at: float = 0.0
 
     def _head(self, entry: tarfile.TarInfo, file: int | str = -1) -> None:

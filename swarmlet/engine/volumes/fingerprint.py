@@ -16,11 +16,12 @@ class Contents:
     fingerprint: str  # of each file's inode, size and ctime
     size: int
     devices: int  # how many device nodes it has
+    settled_size: int  # of the files that have not changed since a given moment
 
 
-def survey(data: Path) -> Contents:
-    """Raises OSError."""
-    total = size = devices = 0
+def survey(data: Path, settled: int = 0) -> Contents:
+    """*settled* is that moment, in nanoseconds. Raises OSError."""
+    total = size = devices = settled_size = 0
     waiting = [str(data)]
     while waiting:
         path = waiting.pop()
@@ -33,5 +34,6 @@ def survey(data: Path) -> Contents:
                 waiting += (f"{path}/{name}" for name in os.listdir(path))
             elif stat.S_ISREG(found.st_mode):
                 size += found.st_size
+                settled_size += found.st_size * (found.st_ctime_ns < settled)
             devices += stat.S_ISCHR(found.st_mode) or stat.S_ISBLK(found.st_mode)
-    return Contents(f"{total % (1 << 128):032x}", size, devices)
+    return Contents(f"{total % (1 << 128):032x}", size, devices, settled_size)

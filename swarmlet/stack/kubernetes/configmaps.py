@@ -85,6 +85,8 @@ class Known:
     )
     #: what PersistentVolumeClaims stand for, if a PersistentVolume says it
     volumes: Mapping[Key, Spot] = frozendict()
+    #: the options of those that are replicated volumes
+    replicated: Mapping[Key, Mapping[str, str]] = frozendict()
     #: those whose place is not guessed (volumes.py)
     settled: Collection[Key] = ()
     #: the spec of the service of the workload that is being read, if that runs

@@ -16,11 +16,13 @@ from typing import Any
 from swarmlet.addons.ingress.routes import LABEL, Route, read_routes
 from swarmlet.api.convert.network import ASKED
 from swarmlet.docker.parsing import NANOSECONDS
+from swarmlet.docker.units import parse_size
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.values import split_user
 from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
 from swarmlet.model.networkoptions import LAN_MODES
 from swarmlet.model.podnames import DOMAIN, tasks_name
+from swarmlet.model.replicatedvolumes import asks_for_copies, whole_mib, write_size
 from swarmlet.model.secretenv import NO_FILE, placeholder
 from swarmlet.model.specs import (
     ACCESS,
@@ -402,7 +404,7 @@ NAME_SERVERS_MAX = 3
 HOSTNAME = "kubernetes.io/hostname"
 #: For how long an update watches a new task, if nothing else is said.
 MONITOR = 5 * NANOSECONDS
-#: Kubernetes wants a size, which no volume has here.
+#: Kubernetes wants a size, which a plain volume does not have.
 CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
 
 
@@ -410,7 +412,7 @@ class Writer:
     def __init__(self, stack: str, files: Files, services: Sequence[Document]) -> None:
         self._stack = stack
         self._files = files
-        self.claims: set[str] = set()
+        self.claims: dict[str, Document] = {}  # their specs, by name
         #: of the workloads, by the names of their services
         self.names = distinct_labels(stack, {spec["Name"]: _name_max(spec) for spec in services})
         self._taken = {*self.names.values(), *aliases_in_use(services)}
@@ -454,7 +456,7 @@ class Writer:
             body |= {"replicas": counts.get("Replicas", 1)} if mode == "Replicated" else {}
             if mode == "Replicated" and template["spec"].get("hostname") == f"{name}-{ORDINAL}":
                 kind = "StatefulSet"
-                body |= _stateful(name, template["spec"], services)
+                body |= _stateful(name, template["spec"], services, self.claims)
                 if domain := (first.get("Labels") or {}).get(DOMAIN):
                     body["serviceName"] = domain.partition(".")[0]
             elif mode == "Replicated":
@@ -662,7 +664,7 @@ class Writer:
         else:
             claim, slot, _ = source.partition(SLOT)
             claim = self._claimed[claim] + slot
-            self.claims.add(claim)
+            self.claims[claim] = _claim_spec(driver) or self.claims.get(claim, CLAIM)
             kind = {"persistentVolumeClaim": {"claimName": claim}}
         short = source.removeprefix(PASSING).removeprefix(f"{self._stack}_")
         name = dns_label(short or mount["Target"])
@@ -685,6 +687,15 @@ def _name_max(spec: Document) -> int:
     return CRON_NAME_MAX if (spec.get("Swarmlet") or {}).get("Schedule") else LABEL_MAX
 
 
+def _claim_spec(options: Mapping[str, str]) -> Document | None:
+    """That of a replicated volume with these *options*; None for a plain one."""
+    if not asks_for_copies(options):
+        return None
+    size = write_size(whole_mib(parse_size(options["size"]))).upper() + "i"
+    resources = {"requests": {"storage": size}}
+    return {**CLAIM, "resources": resources, "storageClassName": f"replicated-{options['copies']}"}
+
+
 def _volumes_of(services: Sequence[Document]) -> Iterator[str]:
     """The names of the volumes that outlast a task, without the number of its slot."""
     for container in (one for spec in services for one in all_containers(spec)):
@@ -702,7 +713,9 @@ def _add_volume(volumes: dict[str, Document], wanted: str, kind: Document) -> st
     return name
 
 
-def _stateful(name: str, pod: Document, services: Sequence[Document]) -> Document:
+def _stateful(
+    name: str, pod: Document, services: Sequence[Document], specs: Mapping[str, Document]
+) -> Document:
     """Take out of *pod* what a StatefulSet says for it: the host name, and each task's claims."""
     del pod["hostname"]
     suffix, claims = f"-{name}{SLOT}", {}
@@ -715,7 +728,9 @@ def _stateful(name: str, pod: Document, services: Sequence[Document]) -> Documen
         for mount in container.get("volumeMounts", ()):
             mount["name"] = claims.get(mount["name"], mount["name"])
     headless = (one["metadata"]["name"] for one in services if "clusterIP" in one["spec"])
-    templates = [{"metadata": {"name": claim}, "spec": CLAIM} for claim in claims.values()]
+    templates = [
+        {"metadata": {"name": claim}, "spec": specs[claim + suffix]} for claim in claims.values()
+    ]
     return given({"serviceName": next(headless, name), "volumeClaimTemplates": templates})
 
 
@@ -884,7 +899,7 @@ def write_manifests(
     workloads = join_shared(workloads)
     maps = [manifest(stack, "v1", "ConfigMap", name, **data) for name, data in files.maps.items()]
     volumes = [
-        manifest(stack, "v1", "PersistentVolumeClaim", name, spec=CLAIM)
+        manifest(stack, "v1", "PersistentVolumeClaim", name, spec=writer.claims[name])
         for name in sorted(writer.claims)
         if "{{" not in name
     ]

@@ -54,6 +54,8 @@ from swarmlet.stack.kubernetes.volumes import (
     bind,
     find_settled,
     has_data_on_node,
+    is_replicating,
+    replication_of,
     writes_to_host_path,
 )
 from swarmlet.stack.labels import DEFAULT, IMAGE, OWN_ROUTES, SELECTED, labelled, scoped
@@ -142,6 +144,11 @@ def read_manifests(
     claims = {(m.namespace, m.name): m.spot for m in found if m.kind == "PersistentVolumeClaim"}
     volumes = {m.name: m.spot for m in found if m.kind == "PersistentVolume"}
     bound = bind(claims, volumes)
+    classes = {m.name: m.spot for m in found if m.kind == "StorageClass"}
+    of_nodes = {key: spot for key, spot in claims.items() if key not in bound}
+    for one in (m for m in found if m.kind == "StatefulSet"):
+        templates = one.spot.at("spec", "volumeClaimTemplates").each()
+        of_nodes |= {(one.namespace, _claim_name(one, claim)): claim for claim in templates}
     known = Known(
         {
             kind: {(m.namespace, m.name): data_of(m) for m in found if m.kind == kind}
@@ -149,6 +156,7 @@ def read_manifests(
         },
         earlier or Earlier(),
         volumes=bound,
+        replicated={key: replication_of(claim, classes) for key, claim in of_nodes.items()},
         settled=find_settled(claims, volumes, bound),
         placed={
             (kind, at, name): file
@@ -314,6 +322,10 @@ def _selects(label: str) -> bool:
     return label.partition("/")[0] == SELECTED
 
 
+def _claim_name(one: Manifest, claim: Spot) -> str:
+    return f"{claim.at('metadata', 'name').text()}-{one.name}-{{{{.Task.Slot}}}}"
+
+
 def _claim(one: Manifest, spot: Spot, template: Spot) -> None:
     """Each task has a volume of its own: its name has the number of the task."""
     pod = template.at("spec").value
@@ -325,7 +337,7 @@ def _claim(one: Manifest, spot: Spot, template: Spot) -> None:
             claim.at("spec", key)
         claim.at("apiVersion"), claim.at("kind")
         name = claim.at("metadata", "name").text()
-        source = Map({"claimName": f"{name}-{one.name}-{{{{.Task.Slot}}}}"}, claim.place)
+        source = Map({"claimName": _claim_name(one, claim)}, claim.place)
         volumes.add(Map({"name": name, "persistentVolumeClaim": source}, claim.place), claim.place)
     pod.put("volumes", volumes, template.place)
 
@@ -410,6 +422,8 @@ def _tell_left_out(one: Manifest, known: Known, *, prunes: bool) -> None:
         full = scoped(one.namespace, one.name)
         earlier = f"; {full} of an earlier apply stays unless it is pruned or removed"
         one.spot.remark(one.why_idle + (earlier if full in known.earlier.services else ""))
+    elif one.kind == "StorageClass" and is_replicating(one.spot):
+        pass
     elif one.kind in IGNORED_KINDS:
         one.spot.remark(IGNORED_KINDS[one.kind])
     elif one.kind not in KINDS:

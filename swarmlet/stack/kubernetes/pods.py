@@ -455,6 +455,9 @@ def _files(
             made = _mount(
                 namespace, mount, known_as, pod, claim or (name if known.is_exported else "")
             )
+            if options := known.replicated.get((namespace, claim)):
+                labels = made["VolumeOptions"]["Labels"]
+                made["VolumeOptions"] |= _driven(namespace, dict(options), labels)
             spots = (mount, volume.at("persistentVolumeClaim"), known_as.at("nfs"))
             flags = [spot.at("readOnly").flag() for spot in spots]
             written["Mounts"].append(made | ({"ReadOnly": True} if any(flags) else {}))

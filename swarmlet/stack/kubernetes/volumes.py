@@ -1,7 +1,8 @@
 """Binds each PersistentVolumeClaim to the PersistentVolume that it stands for. Pure.
 
-The swarm has no object for either, so the files alone decide. The mounts of a service tell where
-its data is, but not of which claim: they only serve to notice that an apply would move it.
+The swarm has no object for either, so the files alone decide. They also say which claims are
+replicated volumes. The mounts of a service tell where its data is, but not of which claim: they
+only serve to notice that an apply would move it.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from swarmlet.model.localvolumes import is_of_one_node
+from swarmlet.model.replicatedvolumes import SIZE_MIN, whole_mib, write_size
 from swarmlet.stack.document import Spot
 from swarmlet.stack.kubernetes.configmaps import Key, Known
 from swarmlet.stack.kubernetes.objects import selects
@@ -20,6 +22,8 @@ from swarmlet.stack.sidecars import all_containers
 Document = dict[str, Any]
 #: How the place of a claim without a PersistentVolume begins.
 OF_NODE = "the volume "
+#: The storage classes that every swarm has, with their copies.
+REPLICATED_CLASSES = {"replicated": "2", **{f"replicated-{n}": str(n) for n in (1, 2, 3)}}
 
 
 class _Storage(NamedTuple):
@@ -82,6 +86,27 @@ def bind(claims: Mapping[Key, Spot], volumes: Mapping[str, Spot]) -> dict[Key, S
             "volumeClaimTemplates always get volumes of their nodes"
         )
     return bound
+
+
+def replication_of(claim: Spot, classes: Mapping[str, Spot]) -> dict[str, str]:
+    """Return the options of the volume if the storage class of *claim* replicates it.
+
+    *classes* are those of the files. Without one of that name, a few names are built in.
+    """
+    name = claim.at("spec", "storageClassName").text()
+    options = {"copies": REPLICATED_CLASSES[name]} if name in REPLICATED_CLASSES else {}
+    if name in classes and is_replicating(classes[name]):
+        options = dict(classes[name].at("parameters").pairs())
+    if not options:
+        return {}
+    size = claim.at("spec", "resources", "requests", "storage")
+    if not size:
+        claim.refuse("a replicated volume needs a size: write spec.resources.requests.storage")
+    return {**options, "size": write_size(whole_mib(max(read_bytes(size), SIZE_MIN)))}
+
+
+def is_replicating(storage_class: Spot) -> bool:
+    return storage_class.at("parameters", "copies").is_given
 
 
 def find_settled(

@@ -1,0 +1,229 @@
+"""/swarmlet/replicated-volumes: the leader's side of volumes with copies.
+
+GET, POST                the list; create one as with Docker's /volumes/create, near `node`
+GET, DELETE .../NAME     one volume, with the health of its copies in `Status`
+POST .../NAME/update     `copies`, `size`, `failover`
+POST .../NAME/move       to `node`; without one the move is cancelled
+POST .../NAME/promote    the copy on `node`; without `force` only if nothing is lost
+POST .../NAME/hold       stop its tasks for `holder`; without one, let them run again
+POST .../NAME/replace    give this name to the volume `copy`
+
+Docker's /volumes calls come here for replicated volumes (api/host/volumes.py).
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import trio
+
+from swarmlet.api.cluster.lookup import find_node
+from swarmlet.api.cluster.mountchecks import plain_holders
+from swarmlet.api.convert.volume import write_replicated
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.idempotency import Once
+from swarmlet.api.http.rights import Right
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
+from swarmlet.manager import volumecopies, volumeoptions, volumerequests
+from swarmlet.manager.changes import new_id
+from swarmlet.manager.replication import by_name, why_not_allowed
+from swarmlet.manager.view import View, is_wanted
+from swarmlet.manager.volumecopies import NO_NODE, Storage
+from swarmlet.model import NodeId, ReplicatedVolume, Service, Table
+from swarmlet.model.backups import saved_at
+
+#: Seconds that a removal waits for the tasks of removed services, and for the writer's next report.
+STOPPING_SECONDS, REPORT_SECONDS = 30.0, 3.0
+#: Seconds for which a new leader, or one with a new node, waits to hear of the nodes' disks.
+DISKS_SECONDS = 5.0
+
+
+def describe(storage: Storage, volume: ReplicatedVolume) -> dict[str, Any]:
+    view, report = storage.view, storage.report(volume, volume.writer)
+    services = volumerequests.services_of(view.state, volume.name)
+    health, message = _health(storage, volume, services)
+    saved = saved_at(view.state.rows(Table.BACKUP_SCHEDULE).values(), NO_NODE, volume.name)
+    copies = [
+        {
+            "NodeID": node,
+            "Node": storage.name(node),
+            "State": volumecopies.state_of_copy(storage, volume, node),
+            "Progress": report.progress.get(node) if report else None,
+        }
+        for node in sorted(volume.nodes, key=lambda node: node != volume.writer)
+    ]
+    status = {
+        "Health": health,
+        "Message": message,
+        "NodeID": volume.writer,
+        "Node": storage.name(volume.writer),
+        "Copies": copies,
+        "Size": volume.size,
+        "Used": report.used_bytes if report else None,
+        "Formatted": volume.formatted,
+        "InUse": volumerequests.is_in_use(view, volume),
+        "Tasks": [task.id for task in volumerequests.tasks_of(view, volume.name) if task.node],
+        "Services": sorted(service.spec.name for service in services),
+        "MovingTo": volume.moving_to or volume.next_writer,
+        "HeldBy": volume.held_by,
+        "LastBackup": timestamp(saved) if saved > volume.created_at else None,
+    }
+    return {**write_replicated(volume), "Status": status}
+
+
+def _health(storage: Storage, volume: ReplicatedVolume, services: list[Service]) -> tuple[str, str]:
+    view, state = storage.view, partial(volumecopies.state_of_copy, storage, volume)
+    if not volume.writer and not any(map(is_wanted, volumerequests.tasks_of(view, volume.name))):
+        return "pending", "it is placed when a task needs it"
+    if reason := volumecopies.why_unavailable(storage, volume):
+        return "unavailable", reason
+    whole = [node for node in volume.in_sync if not storage.has_failed(volume, node)]
+    notes = [f"{storage.name(node)}: {state(node)}" for node in volume.nodes if node not in whole]
+    if to := volume.moving_to or volume.next_writer:
+        notes.insert(0, f"moving to {storage.name(to)}")
+    if len(whole) >= volume.copies:
+        return "healthy", "; ".join(notes)
+    if len(volume.nodes) < volume.copies:
+        why = volumecopies.refusals(storage, volume, partial(why_not_allowed, view, services))
+        notes.append(f"no place for another ({why})")
+    return "degraded", "; ".join([f"{len(whole)} of {volume.copies} copies", *notes])
+
+
+def describe_all(view: View) -> list[dict[str, Any]]:
+    storage = Storage(view)
+    return [describe(storage, volume) for _, volume in sorted(by_name(view.state).items())]
+
+
+async def list_all(call: Call) -> Answer:
+    return await json_list_response(describe_all(call.view))
+
+
+async def inspect(call: Call) -> Answer:
+    view = call.view
+    return json_response(describe(Storage(view), volumerequests.find(view.state, _name(call))))
+
+
+def _name(call: Call) -> str:
+    return call.params["name"]
+
+
+def _node(call: Call) -> NodeId:
+    named = call.request.query.text("node")
+    return find_node(call.view.state, named).id if named else NO_NODE
+
+
+async def _wait_while(call: Call, holds: Callable[[View], bool], seconds: float) -> None:
+    cursor = ""
+    with trio.move_on_after(seconds):
+        while holds(call.view):
+            cursor = await call.control.watch((Table.TASK, Table.VOLUME), cursor, seconds)
+
+
+def _awaits_disks(view: View) -> bool:
+    nodes = (node for node in view.state.nodes.values() if view.is_up(node.id))
+    return any(n.id not in view.storage and n.id not in view.acknowledged for n in nodes)
+
+
+async def create(call: Call) -> list[str]:
+    fields = Fields(await call.request.body.json())
+    name, asked = fields.text("Name"), volumeoptions.read_replication(fields.text_map("DriverOpts"))
+    if asked is None:
+        raise ApiError(400, "DriverOpts: a replicated volume needs copies and size")
+    for node in (await plain_holders(call, [name]))[0].values():
+        raise volumerequests.name_taken(name, node)
+    await _wait_while(call, _awaits_disks, DISKS_SECONDS)
+    id_, labels = new_id(secrets.SystemRandom()), fields.text_map("Labels")
+    asked = replace(asked, id=id_, name=name, labels=labels)
+    await call.control.change_volumes(partial(volumerequests.create, asked=asked, near=_node(call)))
+    storage, volume = Storage(call.view), volumerequests.find(call.view.state, name)
+    if len(volume.nodes) < volume.copies:
+        return [f"volume {name} has only {_health(storage, volume, [])[1]}"]
+    return []
+
+
+async def remove(call: Call) -> None:
+    name = _name(call)
+    volume = volumerequests.find(call.view.state, name)
+
+    def is_being_left(view: View) -> bool:
+        tasks = volumerequests.tasks_of(view, name)
+        return bool(tasks) and not any(map(is_wanted, tasks))
+
+    await _wait_while(call, is_being_left, STOPPING_SECONDS)
+    if not volumerequests.tasks_of(call.view, name):
+        await _wait_while(call, partial(volumerequests.is_in_use, volume=volume), REPORT_SECONDS)
+    await call.control.change_volumes(partial(volumerequests.remove, name=name))
+
+
+async def update(call: Call) -> Answer:
+    query = call.request.query
+    copies, size, failover = query.text("copies"), query.text("size"), query.text("failover")
+    request = partial(
+        volumerequests.update,
+        name=_name(call),
+        copies=volumeoptions.read_copies(copies) if copies else 0,
+        size=volumeoptions.read_size(size) if size else 0,
+        manual_failover=volumeoptions.read_failover(failover) if failover else None,
+    )
+    await call.control.change_volumes(request)
+    return await inspect(call)
+
+
+async def move(call: Call) -> Answer:
+    request = partial(volumerequests.move, name=_name(call), node=_node(call))
+    await call.control.change_volumes(request)
+    return await inspect(call)
+
+
+async def promote(call: Call) -> Answer:
+    name, node, view = _name(call), _node(call), call.view
+    if not node:
+        raise ApiError(400, "node: is missing")
+    loss, since = volumerequests.loss_of_promotion(
+        view, volumerequests.find(view.state, name), node
+    )
+    loss += f", at {timestamp(int(since))}" if since else ""
+    if loss and not call.request.query.flag("force"):
+        raise ApiError(
+            409,
+            f"this would lose {loss}. The other copies are then overwritten when their nodes come "
+            "back. Add --force to accept that",
+        )
+    await call.control.change_volumes(partial(volumerequests.promote, name=name, node=node))
+    return json_response({"Lost": loss})
+
+
+async def hold(call: Call) -> Answer:
+    holder = call.request.query.text("holder")[:300]
+    await call.control.change_volumes(partial(volumerequests.hold, name=_name(call), holder=holder))
+    return await inspect(call)
+
+
+async def replace_lost(call: Call) -> Answer:
+    name, copy = _name(call), call.request.query.text("copy")
+    for node in (await plain_holders(call, [name]))[0].values():
+        raise volumerequests.name_taken(name, node)
+    await call.control.change_volumes(partial(volumerequests.replace_lost, name=name, copy=copy))
+    return await inspect(call)
+
+
+PATH = "/swarmlet/replicated-volumes"
+CREATE, REMOVE = Once(create, 201, lambda name: {"Name": name, "Warnings": None}), Once(remove, 204)
+
+ROUTES = (
+    Route("GET", PATH, list_all, Right.READ),
+    Route("POST", PATH, CREATE, Right.MANAGE),
+    Route("GET", f"{PATH}/{{name}}", inspect, Right.READ),
+    Route("DELETE", f"{PATH}/{{name}}", REMOVE, Right.MANAGE),
+    Route("POST", f"{PATH}/{{name}}/update", update, Right.MANAGE),
+    Route("POST", f"{PATH}/{{name}}/move", move, Right.MANAGE),
+    Route("POST", f"{PATH}/{{name}}/promote", promote, Right.MANAGE),
+    Route("POST", f"{PATH}/{{name}}/hold", hold, Right.MANAGE),
+    Route("POST", f"{PATH}/{{name}}/replace", replace_lost, Right.MANAGE),
+)
