@@ -18,7 +18,7 @@ when its own clock is set back while it leads. What was stamped meanwhile is the
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from swarmlet.cluster.state import ClusterState
@@ -38,7 +38,7 @@ NEWS: Final = 1.0
 STAMPS: Final = frozenset(
     {"at", "since", "made_at", "created_at", "updated_at", "started_at", "completed_at"}
     | {"state_since", "spec_version_at", "gossip_step_at", "not_before", "image_at", "due_at"}
-    | {"complete_at"}
+    | {"complete_at", "stale_since", "saved"}
 )
 
 
@@ -155,6 +155,9 @@ def _put_right[R](value: R, now: float, ahead: float) -> R:
         old = getattr(value, field.name)
         if field.name not in STAMPS:
             new = _put_right(old, now, ahead)
+        elif isinstance(old, Mapping):
+            right = {key: at - ahead if at > now else at for key, at in old.items()}
+            new = old if right == old else frozendict(right)
         else:
             new = old - ahead if old > now else old
         if new is not old:

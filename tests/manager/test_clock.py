@@ -123,6 +123,14 @@ def test_no_stamp_stays_in_the_future_when_the_time_was_ahead() -> None:
         assert state.tasks[task.id].created_at == task.created_at - DAY
 
 
+def test_the_times_in_a_mapping_are_put_right_too() -> None:
+    world = World(1)
+    world.write(objects.ReplicatedVolume(id="v", stale_since={A: NOW + DAY, B: NOW}))
+    (row,) = restamped(world.state, NOW, DAY)
+    assert isinstance(row, objects.ReplicatedVolume)
+    assert row.stale_since == {A: NOW, B: NOW}
+
+
 def test_every_time_in_a_record_is_put_right() -> None:
     """A job whose last run was due in the future would not run until then."""
     records = filter(dataclasses.is_dataclass, vars(objects).values())
