@@ -9,6 +9,7 @@ The map (routes.py collects the routes)
     taskhistory.py      the rows of `service ps`: earlier containers, and the next start
     logs.py             a service's logs: nodelogs.py fetches them, logmerge.py merges them by time
     volumes.py          the volumes of services, and the nodes that have them
+    replicatedvolumes.py    volumes with copies: their health, and what users ask of them
     nodevolumes.py      lists and reaches the volumes of other nodes; volumelist.py makes the rows
     dryrun.py mountchecks.py    what a change would be refused for
     imagetags.py attachments.py containerlookup.py  what nodes ask of the leader
