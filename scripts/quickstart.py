@@ -21,6 +21,7 @@ from urllib.parse import quote
 
 import trio
 
+from swarmlet.engine.volumes.replicated import missing_requirements
 from tests.lab import Completed, Host, Lab, LabError, eventually, residue
 from tests.lab.rootfs import write_rootfs
 
@@ -50,6 +51,7 @@ class Story:
         self.first = lab.hosts[0]
         self.managers = lab.hosts[:managers]
         self.victim = lab.hosts[-1]
+        self.can_replicate = not missing_requirements()
         self.timings: list[tuple[str, float]] = []
 
     # The steps.
@@ -63,9 +65,13 @@ class Story:
         await self.timed("published port of every host answered", self.request_ports)
         await self.timed("asked by name from inside a task", self.request_by_name)
         await self.timed("docker client", self.use_docker)
-        await self.timed("a service with a volume has data", self.store_an_order)
+        if self.can_replicate:
+            await self.timed("a database has its data on two hosts", self.store_an_order)
+        else:
+            print(f"\nSKIPPED: a replicated volume needs {', '.join(missing_requirements())}")
         await self.lose_a_host()
-        await self.timed("power back until the data is served again", self.get_the_host_back)
+        if self.can_replicate:
+            await self.timed("power back until both copies are in sync", self.get_the_host_back)
 
     async def start_daemons(self) -> None:
         for host in self.lab.hosts:
@@ -170,28 +176,40 @@ class Story:
                 raise Failure(f"docker {shlex.join(words)} does not show {expected}")
 
     async def store_an_order(self) -> None:
-        """Have a service with a volume on the host that will lose its power."""
+        """Have a database with a replicated volume on the host that will lose its power."""
+        copies = ("--opt", "copies=2", "--opt", "size=64m")
+        await self.type(self.first, "swarmlet", "volume", "create", *copies, "orders")
+        await self.type(self.first, "swarmlet", "volume", "move", "orders", self.victim.name)
         options = f"--name db --mount source=orders,target=/data --publish {PORT + 1}:80"
         options += " --stop-grace-period 1s --update-monitor 1s --no-resolve-image"
-        place = f"node.hostname=={self.victim.name}"
-        create = ["swarmlet", "service", "create", *options.split(), "--constraint", place]
-        await self.type(self.first, *create, *STORE)
-        write = f"echo {ORDER} > /data/index.html; sync"
+        await self.type(self.first, "swarmlet", "service", "create", *options.split(), *STORE)
+        write = f"echo {ORDER} > /data/index.html; sync /data/index.html /data"
         await self.type(self.first, "swarmlet", "exec", "db", "sh", "-c", write)
-        # From here on only its data keeps it on that host.
-        await self.type(self.first, "swarmlet", "service", "update", "--constraint-rm", place, "db")
+        if await self.list_healthy_volume() != self.victim.name:
+            raise Failure(f"the database does not run on {self.victim.name}")
 
-    async def get_the_host_back(self) -> None:
-        listed = await self.type(self.first, "swarmlet", "service", "ls")
-        if f"waits for volume orders on node {self.victim.name}" not in listed.stdout:
-            raise Failure("the service with a volume does not wait for its host")
-        print(f"\n{self.victim.name}: the power is back", flush=True)
-        await self.victim.boot()
-        await self.victim.start_daemon()
+    async def list_healthy_volume(self) -> str:
+        """Wait until both copies are in sync, and return the node that has the volume mounted."""
+        (volume,) = await eventually(
+            partial(self.ask, "swarmlet/replicated-volumes"),
+            until=lambda found: found[0]["Status"]["Health"] == "healthy",
+            within=TIMEOUT,
+        )
+        await self.type(self.first, "swarmlet", "volume", "ls", "--all-nodes")
+        return str(volume["Status"]["Node"])
+
+    async def read_the_order(self) -> None:
         curl = "curl", "--silent", "--max-time", "2", f"http://{self.first.address}:{PORT + 1}/"
         await eventually(partial(self.lab.client, *curl), within=TIMEOUT)
         if ORDER not in (await self.type_outside(*curl)).stdout:
-            raise Failure("the service with a volume has lost its data")
+            raise Failure("the database has lost its data")
+
+    async def get_the_host_back(self) -> None:
+        await self.type(self.first, "swarmlet", "volume", "ls", "--all-nodes")
+        print(f"\n{self.victim.name}: the power is back", flush=True)
+        await self.victim.boot()
+        await self.victim.start_daemon()
+        await self.list_healthy_volume()
 
     async def lose_a_host(self) -> None:
         survivors = [host for host in self.lab.hosts if host is not self.victim]
@@ -213,6 +231,9 @@ class Story:
             every=0.05,
         )
         self.note(f"power cut until {REPLICAS}/{REPLICAS} on the others", began)
+        if self.can_replicate:
+            await self.read_the_order()
+            self.note("power cut until the database answers elsewhere", began)
         await self.type(self.first, "swarmlet", "node", "ls")
         await self.type(self.first, "swarmlet", "service", "ps", "web")
         for host in survivors:

@@ -23,7 +23,8 @@ async def test_three_hosts_become_a_swarm_that_loses_one_and_heals(
     assert "h2# swarmlet join --token SWL1-" in told.out
     steps = dict(FIGURE.findall(told.out))
     assert "power cut until 3/3 on the others" in steps
-    assert "power back until the data is served again" in steps
+    assert "power cut until the database answers elsewhere" in steps
+    assert "power back until both copies are in sync" in steps
     assert "Nothing left" in told.out
 
 
