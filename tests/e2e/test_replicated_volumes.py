@@ -52,6 +52,11 @@ def _loop_devices(host: Host) -> list[Path]:
     ]
 
 
+def _traces_on(host: Host) -> list[object]:
+    places = host.state_dir / "replicated", host.outside(host.run_dir / "replicated")
+    return [*storage_pids(host), *filter(Path.exists, places)]
+
+
 def _files_of_copies(s: Swarm) -> list[Path]:
     return [path for host in s.hosts for path in sorted(host.state_dir.glob("replicated/*/*"))]
 
@@ -120,9 +125,7 @@ async def test_it_is_used_moved_saved_and_removed() -> None:
 
         await h1.run("swarmlet", "volume", "rm", "data", "second")
         for host in s.hosts:
-            await eventually(lambda h=host: not storage_pids(h))
-            await eventually(lambda h=host: not (h.state_dir / "replicated").exists())
-            await eventually(lambda h=host: not h.outside(h.run_dir / "replicated").exists())
+            await eventually(partial(_traces_on, host), until=lambda traces: not traces)
             assert not await run_with_volume(host, "data", "ls -A /data")
 
 
