@@ -186,7 +186,11 @@ class Copy:
         self._is_flushed = False
         each, marks = self.region_blocks, self.marks
         first, end = offset // self.block_bytes, (offset + length - 1) // self.block_bytes + 1
-        regions = range(first // each, (end - 1) // each + 1)
+        region, low = divmod(first, each)
+        if region in marks and low + end - first <= each and not self._clean:  # the usual case
+            marks[region] |= ((1 << (end - first)) - 1) << low
+            return
+        regions = range(region, (end - 1) // each + 1)
         for region in regions:
             if region not in marks:
                 self._mark(regions)

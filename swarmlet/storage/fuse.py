@@ -12,7 +12,6 @@ import errno
 import mmap
 import os
 import struct
-from contextlib import suppress
 from typing import Final, Protocol
 
 from swarmlet.storage.control import REQUEST_MEMORY_BYTES, SECTOR_BYTES
@@ -166,7 +165,7 @@ class FuseFile:
         request[4] = 0  # the opcode: this request is finished
 
     def _flush(self, device: Device, unique: int) -> None:
-        if any(self._words[word] == unique for word in self._waiting):
+        if self._waiting and any(self._words[word] == unique for word in self._waiting):
             return  # the previous process was killed just after it had noted this one
         position = device.flush()
         if device.is_flushed(position):
@@ -201,6 +200,7 @@ class FuseFile:
         self._send(_REPLY.pack(_REPLY.size + len(data), -error, unique), data)
 
     def _send(self, *parts: bytes) -> None:
-        # It fails if the previous process had answered already, or if the file is unmounted.
-        with suppress(OSError):
+        try:
             os.writev(self.fd, parts)
+        except OSError:
+            return  # the previous process had answered already, or the file is unmounted

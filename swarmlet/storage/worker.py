@@ -317,15 +317,17 @@ class Worker:
         poll.register(self._wakeup, select.POLLIN)
         if snapshot_file:
             poll.register(snapshot_file.fd, select.POLLIN)
+        was_usual = False
         while (left := until - time.monotonic()) > 0:
-            is_congested = False
-            for fd, connection in connections.items():
+            is_usual = file is None or file.is_ready
+            for connection in connections.values():
                 if connection.is_broken:
                     return
-                poll.register(fd, select.POLLIN | (select.POLLOUT if connection.backlog else 0))
-                is_congested |= connection.backlog > BACKLOG_BYTES
-            if file:
-                poll.register(file.fd, select.POLLIN if file.is_ready and not is_congested else 0)
+                if connection.backlog:
+                    is_usual = False
+            if not (is_usual and was_usual):
+                self._register(poll)
+            was_usual = is_usual
             for fd, events in poll.poll(left * 1000):
                 if file and fd == file.fd:
                     if events & select.POLLERR:
@@ -349,6 +351,14 @@ class Worker:
                 else:
                     os.eventfd_read(self._wakeup)
                     return
+
+    def _register(self, poll: select.poll) -> None:
+        is_congested = False
+        for it in self._connections.values():
+            poll.register(it.fd, select.POLLIN | (select.POLLOUT if it.backlog else 0))
+            is_congested |= it.backlog > BACKLOG_BYTES
+        if file := self._file:
+            poll.register(file.fd, select.POLLIN if file.is_ready and not is_congested else 0)
 
     def _serve_snapshot(self, file: FuseFile) -> bool:
         """Return whether all is as before."""

@@ -116,7 +116,9 @@ class Writer:
     def _replicate(self, kind: int, offset: int, length: int, data: Data) -> None:
         self._position += 1
         each = self._copy.region_bytes
-        self._busy.update(range(offset // each, (offset + length - 1) // each + 1))
+        self._busy.add(offset // each)
+        if offset % each + length > each:
+            self._busy.update(range(offset // each, (offset + length - 1) // each + 1))
         for node, remote in self._remotes.items():
             if remote.session:
                 self._network.send(node, kind, offset, length, data)
