@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import resource
 import select
 import signal
 import socket
@@ -229,6 +230,8 @@ def _crash(failure: threading.ExceptHookArgs) -> None:
 def main(path: Path) -> None:
     os.umask(0o077)
     _prepare_for_memory_pressure()
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)  # a volume takes about eight
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     # Buffers of up to a megabyte come and go all the time, and must not be mapped each time.
     malloc.set_option(_M_ARENA_MAX, 1)
     malloc.set_option(malloc.M_MMAP_THRESHOLD, malloc.MOVING_BYTES)

@@ -90,7 +90,7 @@ class Writer:
         self._busy: set[int] = set()
         self._cleared_at = 0
         self._clearing = 0  # the position whose confirmation lets marks be cleared
-        self._is_scrubbing = False
+        self._is_scrubbing = self._has_bad_sector = False
         self._damaged: set[int] = set()
         self.repaired_blocks = 0
         self.growth_error = ""
@@ -103,7 +103,11 @@ class Writer:
         return self._copy.size
 
     def read(self, offset: int, length: int) -> bytes:
-        return self._copy.read(offset, length)
+        try:
+            return self._copy.read(offset, length)
+        except OSError:
+            self._has_bad_sector = True  # a scrub fetches it from another copy
+            raise
 
     def write(self, offset: int, data: Data) -> None:
         self._copy.write(offset, data)
@@ -422,10 +426,11 @@ class Writer:
             copy.store(scrubbed_at=now)
         if self._is_scrubbing or self._comparisons(of_scrub=False):
             return
-        if abs(now - copy.header.scrubbed_at) < self._settings.scrub_interval:
+        is_due = abs(now - copy.header.scrubbed_at) >= self._settings.scrub_interval
+        if not (is_due or self._has_bad_sector):
             return
         for remote in self._remotes.values():
             if remote.session and remote.session.confirmed:
                 remote.session.comparison = Comparison(deque(range(copy.regions)))
-                self._is_scrubbing = True
+                self._is_scrubbing, self._has_bad_sector = True, False
                 self._damaged.clear()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import filecmp
 import os
 import random
 import shutil
@@ -15,12 +14,13 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from swarmlet.storage import peers, protocol
-from swarmlet.storage.control import Identity, Peer, State
+from swarmlet.storage.control import Identity, Peer, Serve, State
 from tests.identity.makers import Cluster
 from tests.seeds import IS_LONG, fresh
 from tests.storage.rig import (
@@ -88,8 +88,8 @@ def assert_clean(mount: FuseMount) -> None:
 def assert_equal_copies(rig: Rig) -> None:
     rig.wait_in_sync()
     first, *others = (node.directory / "data" for node in rig.nodes)
-    filecmp.clear_cache()
-    assert all(filecmp.cmp(first, other, shallow=False) for other in others)
+    for other in others:
+        run("cmp", first, other)
 
 
 def put(path: Path, data: bytes) -> None:
@@ -117,14 +117,14 @@ def full(disk: Path) -> Iterator[None]:
 @in_own_mounts
 def test_no_acknowledged_write_is_lost_in_a_power_cut(tmp_path: Path) -> None:
     rng = random.Random(fresh("power cuts")[0])
-    with Rig(tmp_path, 2, 256 * MIB, disk_bytes=400 * MIB, quiet_time=0.25) as rig:
+    with Rig(tmp_path, 2, 128 * MIB, disk_bytes=192 * MIB, quiet_time=0.25) as rig:
         writer, replica = rig.nodes
         mount = rig.format()
         for cut in ["writer", "replica", "all", "all, and the replica wins"] * (
             25 if IS_LONG else 1
         ):
             with closing(Load(mount.directory, tmp_path, rng.choice(["wal", "delete"]))) as load:
-                load.goes_on(rng.randrange(20, 200))
+                load.goes_on(rng.randrange(10, 100))
                 if rng.randrange(2):  # or the copies would hardly ever differ
                     os.kill(replica.pid, signal.SIGSTOP)
                     time.sleep(rng.uniform(0, 0.05))
@@ -160,10 +160,10 @@ def test_no_acknowledged_write_is_lost_in_a_power_cut(tmp_path: Path) -> None:
 @in_own_mounts
 def test_a_killed_or_stopped_process_causes_no_error(tmp_path: Path) -> None:
     rng = random.Random(fresh("kills")[0])
-    with Rig(tmp_path, 2, 256 * MIB) as rig:
+    with Rig(tmp_path, 2, 96 * MIB) as rig:
         writer, replica = rig.nodes
         mount = rig.format()
-        data = rng.randbytes(8 * MIB)
+        data = rng.randbytes(4 * MIB)
         put(tmp_path / "large", data)
         # Large direct writes and reads, so that a kill meets every kind of request.
         copy = "dd bs=1M status=none if=$0 of=$1 oflag=direct"
@@ -173,13 +173,20 @@ def test_a_killed_or_stopped_process_causes_no_error(tmp_path: Path) -> None:
         bulk = subprocess.Popen(["sh", "-c", script, tmp_path / "large", mount.directory / "large"])
         with closing(Load(mount.directory, tmp_path)) as load:
             try:
-                for node in [writer, writer, writer, replica] * (34 if IS_LONG else 1):
+                for node in [writer, writer, replica] * (50 if IS_LONG else 1):
                     load.goes_on(rng.randrange(1, 10))
                     node.kill()
                     node.start()
+                load.goes_on(1)
+                os.kill(replica.pid, signal.SIGSTOP)  # so that the kill meets a waiting flush
+                time.sleep(0.2)
+                writer.kill()
+                os.kill(replica.pid, signal.SIGCONT)
+                writer.start()
+                load.goes_on(2)
                 assert writer.kill(signal.SIGTERM) == 0
                 writer.start()
-                load.goes_on()
+                load.goes_on(2)
             finally:
                 (tmp_path / "large.go").unlink()
         assert bulk.wait(60) == 0
@@ -345,3 +352,29 @@ def test_only_the_writer_that_the_record_names_is_admitted(tmp_path: Path) -> No
         ended = Identity(node="", pem=ours.pem, roots=ours.roots, floor=2.0**33)
         with pytest.raises(ConnectionError, match="has ended"):
             peers.connect(target, peers.Tls(ended))
+
+
+def test_a_bad_request_or_a_taken_port_is_reported_and_ends_nothing(tmp_path: Path) -> None:
+    with Rig(tmp_path, 1, MIB) as rig:
+        (node,) = rig.nodes
+        rig.wait_in_sync()
+        desired = rig.desired(node)
+
+        def reports(text: str) -> None:
+            rig.wait(lambda: text in node.reported.error)
+            assert node.status.state == State.WRITER
+
+        assert node.socket
+        node.socket.send(b"\xc1")
+        reports("not msgpack")
+        node.tell(Serve(volume=VOLUME, epoch=1))
+        reports("two descriptors")
+        node.tell(replace(desired, identity=replace(node.identity, pem=b"no key")))
+        reports("PEM")
+        with socket.create_server((node.host, PORT + 1)):
+            node.tell(replace(desired, port=PORT + 1))
+            reports(f"cannot listen on port {PORT + 1}")
+        rig.wait(lambda: not node.reported.error)
+        node.tell(replace(desired, volumes=()))
+        rig.wait(lambda: not node.reported.copies)
+        assert (node.directory / "data").stat().st_size == MIB

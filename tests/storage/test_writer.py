@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from dataclasses import replace
 
 import pytest
@@ -147,6 +148,24 @@ def test_a_scrub_tells_by_the_checksums_which_copy_is_damaged(count: int) -> Non
     world.sent.clear()
     world.run_calmly(20)
     assert protocol.COMPARE not in world.sent
+
+
+def test_a_sector_that_cannot_be_read_is_repaired_without_waiting_for_the_next_scrub() -> None:
+    world, (writer, replica) = filled()
+    file, read = writer.files[0], writer.files[0].read
+
+    def read_unless_bad(offset: int, length: int) -> bytes:
+        if offset == 0 and file.cached[0]:
+            raise OSError(errno.EIO, "a bad sector")
+        return read(offset, length)
+
+    damage(writer, 0)
+    file.read = read_unless_bad  # type: ignore[method-assign]
+    assert writer.writer
+    with pytest.raises(OSError, match="a bad sector"):
+        writer.writer.read(0, SIZE)
+    world.run_calmly(10)
+    assert writer.writer.read(0, SIZE) == contents(replica)
 
 
 def test_a_block_that_is_damaged_everywhere_is_reported_and_left_alone() -> None:
