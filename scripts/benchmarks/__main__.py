@@ -31,6 +31,7 @@ NAMES = {
     "pods": ("containerd", "containerd"),
     "vm": ("a container", "true"),
     "wasm": ("a program", "true"),
+    "volumes": ("plain", "true"),
 }
 
 
