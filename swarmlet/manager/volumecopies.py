@@ -78,7 +78,9 @@ class Storage:
     def is_usable(self, volume: ReplicatedVolume, node: NodeId) -> bool:
         """Whether *node* is there, and says that it has a copy that works."""
         report = self.report(volume, node)
-        return self.is_connected(node) and report is not None and not report.error
+        if report is None or report.error or not self.is_connected(node):
+            return False
+        return report.is_whole or (not volume.formatted and not self.is_in_doubt(volume))
 
     def has_failed(self, volume: ReplicatedVolume, node: NodeId) -> bool:
         return not self.view.is_up(node) or bool(self.error(volume, node))

@@ -204,7 +204,7 @@ def loss_of_promotion(view: View, volume: ReplicatedVolume, node: NodeId) -> tup
             f"volume {name} works on node {writer}; `swarmlet volume move` moves it without a loss"
         )
     if not storage.is_usable(volume, node):
-        why = storage.error(volume, node) or "the node is down, or has none"
+        why = storage.error(volume, node) or "it is down, or its copy is missing or half built"
         raise BadRequest(f"node {own} has no usable copy of volume {name} ({why})")
     if node in volume.discarded:
         raise BadRequest(f"the copy of volume {name} on node {own} is being deleted")
@@ -275,7 +275,9 @@ def mounts_by_default(state: ClusterState, spec: ServiceSpec) -> Iterator[Mount]
     taken |= {mount.source for mount in named_mounts(spec.task) if mount.driver_options}
     for mount in named_mounts(spec.task) if spec.offline is not OfflinePolicy.MOVE else ():
         is_own = is_single or (has_slot(mount.source) and isinstance(mode, Replicated))
-        if is_own and is_resolvable(mount.source) and mount.source not in taken:
+        # A new service has no id yet when its volumes are chosen.
+        has_name = is_resolvable(mount.source) and ".Service.ID" not in mount.source
+        if is_own and has_name and mount.source not in taken:
             yield mount
 
 

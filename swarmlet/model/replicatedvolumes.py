@@ -126,6 +126,8 @@ class CopyReport:
     in_use: bool = False  # by a container, a backup or a restore
     used_bytes: int | None = None  # of the file system, while it is mounted
     progress: Mapping[NodeId, int] = frozendict()  # per cent, of the copies that are catching up
+    #: By every node: the copy was opened, and is neither new nor half built. It may be stale.
+    is_whole: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -42,6 +42,7 @@ class Swarm(Site):
         self.epochs = {}
         self.written = {}  # the writes that were acknowledged, by the volume's id
         self.free, self.errors, self.mute = {}, {}, set()
+        self.half_built = set()  # nodes
         self.is_slow = False  # no copy catches up
         super().__init__(nodes)
         self.tick()
@@ -65,6 +66,7 @@ class Swarm(Site):
         report = CopyReport(
             volume=volume.id, epoch=self.epochs[key], error=self.errors.get(node, "")
         )
+        report = replace(report, is_whole=node not in self.half_built)
         if node != volume.writer or report.error or report.epoch > volume.epoch:
             return report
         return replace(report, proposal=self._write(node, volume))
@@ -165,6 +167,17 @@ def test_a_stale_copy_is_used_only_at_an_operators_word():
     swarm.written["id-data"] = swarm.copies["n2", "id-data"]
     swarm.ask(volumerequests.promote, "data", "n2")
     assert swarm.nodes_of(db) == ["n2"]
+
+
+def test_a_copy_that_is_empty_again_is_not_promoted_whatever_the_record_says():
+    swarm, _ = database()
+    swarm.half_built.add("n2")
+    swarm.tick()
+    swarm.lose("n1")
+    swarm.tick(5)
+    assert swarm.volume().writer == "n1"
+    with pytest.raises(BadRequest, match="half built"):
+        swarm.ask(volumerequests.promote, "data", "n2")
 
 
 def test_a_copy_that_was_never_whole_cannot_be_promoted():
@@ -377,7 +390,10 @@ def test_the_default_is_for_new_volumes_of_single_replicas():
         spec_of(replicas=2),
         spec_of(mode=Global()),
         spec_of(offline=OfflinePolicy.MOVE),
-        *(spec_of(replace(DATA, source=name)) for name in ("", "old", "{{.Task.ID}}")),
+        *(
+            spec_of(replace(DATA, source=name))
+            for name in ("", "old", "{{.Task.ID}}", "a{{.Service.ID}}")
+        ),
         spec_of(replace(DATA, driver_options={"size": "1g"})),
         spec_of(replace(DATA, driver_options={"type": "nfs", "device": ":/data"})),
     ):

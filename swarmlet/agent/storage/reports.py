@@ -26,13 +26,15 @@ def report_copy(
     node: NodeId, record: ReplicatedVolume, status: CopyStatus, facts: MountFacts
 ) -> CopyReport:
     error = _error_of(node, record, status) or facts.error
+    is_whole = status.state is not State.EMPTY
     if record.writer != node:
-        return CopyReport(volume=record.id, epoch=status.epoch, error=error)
+        return CopyReport(volume=record.id, epoch=status.epoch, error=error, is_whole=is_whole)
     return CopyReport(
         volume=record.id,
         epoch=status.epoch,
         error=error,
         proposal=_proposal(record, status, facts),
+        is_whole=is_whole,
         in_use=facts.in_use,
         used_bytes=facts.used_bytes,
         progress={
