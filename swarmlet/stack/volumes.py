@@ -52,7 +52,7 @@ def with_existing_volumes(
     renamed = {
         name: other
         for name, other in others.items()
-        if name not in ours
+        if name not in ours and name not in nodes.replicated
         if other in ours
         or (nodes.of_compose(other) and not nodes.having(name) and other not in theirs)
     }
@@ -74,6 +74,7 @@ class _Nodes:
         self._names: Mapping[str, str] = found["Nodes"]
         self._labels: Mapping[str, Mapping[str, Mapping[str, str]]] = found["Volumes"]
         self.eligible = {name: set(ids) for name, ids in found["Eligible"].items()}
+        self.replicated = set(found.get("Replicated", ()))  # these go where their tasks do
         self.silent = self._names.keys() - self._labels.keys()
 
     def having(self, volume: str) -> set[str]:
@@ -114,7 +115,7 @@ def _keep_with_volumes(
     if current and before in _constraints(current["Spec"]):
         earlier = {one.strip().removeprefix(NODE) for one in before.split(EITHER)}
     allowed = eligible = nodes.eligible[name]
-    for volume in sorted(_volumes([spec])):
+    for volume in sorted(_volumes([spec]) - nodes.replicated):
         holders = nodes.having(volume) if volume in external else nodes.of_compose(volume)
         if volume in had:
             holders = holders | (earlier & nodes.silent) if earlier else set()

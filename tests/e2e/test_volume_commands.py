@@ -13,7 +13,7 @@ import pytest
 from tests.e2e.cluster import Swarm, swarm
 from tests.lab import Completed, Host, eventually
 
-pytestmark = pytest.mark.level5
+pytestmark = [pytest.mark.level5, pytest.mark.costly]
 
 COPIES = ("--opt", "copies=2", "--opt", "size=64m")
 
@@ -167,3 +167,30 @@ async def test_a_stack_with_a_replicated_volume_comes_back_from_a_backup() -> No
         await run.node_of("shop_db")
         assert await sum_of(new, "shop_data") == rows
         assert await run.listed("{{.Name}} {{.Health}}") == ["shop_data healthy"]
+
+
+async def test_one_of_two_hosts_takes_over_at_an_operators_word() -> None:
+    async with swarm(2, 0) as s:
+        h1, h2 = s.hosts
+        run, file = Shell(s, h2), Path(s.lab.folder) / "compose.yaml"
+        file.write_text(
+            "services:\n"
+            "  db: {image: busybox, init: true, command: sleep 1d, volumes: ['data:/data']}\n"
+            "volumes: {data: {external: true}}\n"
+        )
+        await h1.run("swarmlet", "volume", "create", *COPIES, "--opt", "failover=manual", "data")
+        await run("stack", "deploy", "-c", str(file), "shop")
+        assert await run.node_of("shop_db") == "h1"
+        await run("exec", "shop_db", "sh", "-c", "echo 1 > /data/rows; sync /data/rows /data")
+        rows = await sum_of(h1, "data")
+        await h2.run("swarmlet", "run", "--rm", "busybox", "true")  # which fetches the image
+        await h1.kill()
+        await eventually(lambda: h2.run("swarmlet", "recover", "--yes", check=False), within=60)
+        promote = ("volume", "promote", "data", "self")
+        await eventually(lambda: run.refusal(*promote), until=lambda it: "this would lose" in it)
+        await run(*promote, "--force")
+        await eventually(lambda: run.node_of("shop_db"), until=lambda node: node == "h2", within=90)
+        assert await sum_of(h2, "data") == rows
+        await h1.boot()
+        await h1.start_daemon()
+        assert (await run.healthy("data"))["Node"] == "h2"

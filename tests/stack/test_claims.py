@@ -243,3 +243,7 @@ def test_a_storage_class_makes_a_claim_a_replicated_volume(name: str, copies: st
     driver = mount_of(spec)["VolumeOptions"]["DriverConfig"]
     assert driver["Options"] == {"copies": copies, "size": "2g"}
     assert "needs a size" in refusals(CLASS + claim(f"storageClassName: {name}") + user(), spec)
+    present = deployed(read(CLASS + asked + user())[0][0])
+    exported = kubernetes_text("default", dict(present.service), present)
+    assert f"storageClassName: replicated-{copies}" in exported
+    assert mount_of(applied(exported)[0]) == mount_of(spec)

@@ -23,7 +23,7 @@ from swarmlet.manager import levels, secrets
 from swarmlet.manager.constraints import first_unmet
 from swarmlet.manager.ports import Ports
 from swarmlet.manager.replication import by_name
-from swarmlet.model import Config, NodeId, Secret, Service, Table
+from swarmlet.model import Config, Secret, Service, Table
 from swarmlet.model.replicatedvolumes import named_mounts
 from swarmlet.model.validation import check_network_spec, check_service
 
@@ -77,16 +77,17 @@ async def volumes(call: Call) -> Answer:
         check_service(spec)
         placement = spec.task.placement
         eligible[spec.name] = [id_ for id_, one in nodes.items() if not first_unmet(placement, one)]
-    answers = await ask_nodes(call, nodes, [], list(fields.texts("Names")))
-    labels: dict[NodeId, dict[str, dict[str, str]]] = {
+    asked = list(fields.texts("Names"))
+    answers = await ask_nodes(call, nodes, [], asked)
+    labels = {
         id_: {name: dict(volume.labels) for name, volume in one.volumes.items()}
         for id_, one in answers.items()
     }
-    for name, volume in by_name(call.view.state).items():  # any node can get these
-        for id_ in nodes if name in fields.texts("Names") else ():
-            labels.setdefault(id_, {})[name] = dict(volume.labels)
+    replicated = sorted(by_name(call.view.state).keys() & set(asked))
     names = {id_: node_name(node, id_) for id_, node in nodes.items()}
-    return json_response({"Nodes": names, "Eligible": eligible, "Volumes": labels})
+    return json_response(
+        {"Nodes": names, "Eligible": eligible, "Volumes": labels, "Replicated": replicated}
+    )
 
 
 ROUTES = (
