@@ -50,7 +50,7 @@ SETTLE = 0.05
 AGAIN = 1.0
 #: The least and most seconds between two reviews: the greetings of hosts in step would cross.
 REVIEW = 120.0, 170.0
-#: Seconds after which all hosts are greeted anew, when a copy of this one withdraws. The copy can
+#: Seconds after which all hosts are greeted again, when a copy of this one withdraws. The copy can
 #: take a session again until its device is gone, and that takes longer on a slow host.
 RECLAIM = 1.0, 10.0, 40.0
 BEGINS = "this host's encryption is being set up"
