@@ -77,10 +77,12 @@ class Agent:
         boundary: Boundary,
         underlay: Callable[[], str] | None = None,
         storage: Callable[[], StorageReport | None] = lambda: None,
+        limit_applied: Callable[[int], int] = lambda index: index,
     ) -> None:
         """*other_managers* are tried beside those that the assignment names; *assigned* is called
         with each assignment, the stored one included; *welcomed* when a session opens, *hear_time*
-        with what time it is by the leader. Networks have *underlay*, or else *address*."""
+        with what time it is by the leader. Networks have *underlay*, or else *address*.
+        *limit_applied* lowers the index that the kernel follows to what the proxies do."""
         supervisor = executor.supervisor
         self._node = node
         self._image_store = images
@@ -121,7 +123,7 @@ class Agent:
             host=lambda: replace(self.network.surroundings.view, is_ahead=self.keeps_newer),
             replicas=lambda: self._replicas.told,
             storage=storage,
-            applied=lambda: self.network.applied,
+            applied=lambda: limit_applied(self.network.applied),
             assign=self.assign,
             begin=welcomed,
             reach=reach,

@@ -32,6 +32,7 @@ from swarmlet.images.errors import ImageError
 from swarmlet.model import ACCESS, HOST_NETWORK, Desired, PortConfig
 from swarmlet.model.localvolumes import is_of_one_node
 from swarmlet.model.replicatedvolumes import asks_for_copies
+from swarmlet.model.routes import routed_ports
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.host import check_protocols
 from swarmlet.runtime.state import ContainerState
@@ -264,7 +265,8 @@ class ContainerFactory:
             return None
         service = self._assignment().find(Kind.SERVICE, task.service, ServiceView)
         usual = service.listens if service is not None else 0
-        return ready_ports_of(self.published_of(task), image.config.exposed_ports, usual)
+        routed = routed_ports(task.service_labels)
+        return ready_ports_of(self.published_of(task), image.config.exposed_ports, usual, routed)
 
     async def _payloads_of(self, task: TaskAssignment) -> dict[str, bytes]:
         container, assignment = task.template.container, self._assignment()

@@ -138,11 +138,13 @@ async def _wait_open(
         counted = [port for port in ports if counts_at.get(port, age) <= age]
         listening, bound = _numbers(counted, _CONNECTED), _numbers(counted, {Protocol.UDP})
         if ready_ports.are_open(listening, age) and ready_ports.take_datagrams(bound, age):
+            is_missed = not ready_ports.published <= listening
+            on_loopback = await _look(container, _on_loopback, set[int]()) if is_missed else ()
             entry.awaits = None
             if not ready_ports.awaited:
                 entry.listens = len(listening)  # with its readiness: the next task may start then
             missed = ready_ports.missed(
-                _numbers(ports, _CONNECTED), _numbers(ipv6_only, _CONNECTED)
+                _numbers(ports, _CONNECTED), _numbers(ipv6_only, _CONNECTED), on_loopback
             )
             reach(TaskState.RUNNING, f"started; {missed}" if missed else "started")
             return
@@ -229,6 +231,11 @@ def _ports() -> tuple[frozenset[_Port], frozenset[_Port]]:
     if ipv6_only and not _has_ipv6():
         ipv6_only = _NONE
     return ipv6_only | by_version[4], ipv6_only
+
+
+def _on_loopback() -> set[int]:
+    found = (one.listener for one in read_listeners(ipv6=True))
+    return {one.port for one in found if one.address and one.address.is_loopback}
 
 
 def _has_ipv6() -> bool:

@@ -58,8 +58,16 @@ class ReadyPorts:
         is_missed = self.datagrams and self.datagrams.isdisjoint(listening)
         return not is_missed or seconds >= TIMEOUT_WITH_SOME
 
-    def missed(self, listening: Collection[int], ipv6_only: Collection[int] = ()) -> str:
+    def missed(
+        self,
+        listening: Collection[int],
+        ipv6_only: Collection[int] = (),
+        on_loopback: Collection[int] = (),
+    ) -> str:
         """What was waited for in vain, in words for the user; "" if nothing."""
+        if ports := sorted(self.published.difference(listening).intersection(on_loopback)):
+            numbers = ", ".join(map(str, ports))
+            return f"it listens on port {numbers} only at 127.0.0.1: make it listen on 0.0.0.0"
         if ports := sorted(self.published.difference(listening)):
             return f"nothing listens on port {', '.join(map(str, ports))}"
         if ports := sorted(self.published.intersection(ipv6_only)):
@@ -74,9 +82,15 @@ NOT_KNOWN = ReadyPorts()
 
 
 def ready_ports_of(
-    published: Sequence[PortConfig], exposed: Iterable[str], usual: int = 0
+    published: Sequence[PortConfig],
+    exposed: Iterable[str],
+    usual: int = 0,
+    routed: frozenset[int] = frozenset(),
 ) -> ReadyPorts:
-    """Return the ports to wait for; *exposed* is as images have it: "80/tcp"."""
+    """Return the ports to wait for; *exposed* is as images have it: "80/tcp".
+
+    The *routed* ones, to which the ingress or the gateway connects, count as published.
+    """
     declared = [port.partition("/") for port in exposed]
     tcp, udp = (
         frozenset(port.target for port in published if port.protocol in protocols)
@@ -86,6 +100,7 @@ def ready_ports_of(
         frozenset(int(port) for port, _, kind in declared if is_number(port) and kind in kinds)
         for kinds in (("", "tcp", "sctp"), ("udp",))
     )
+    tcp |= routed
     if tcp or (exposed_tcp and not udp):
         return ReadyPorts(tcp, exposed_tcp, usual)
     return ReadyPorts(tcp, exposed_tcp, usual, udp or exposed_udp)

@@ -32,6 +32,7 @@ from swarmlet.model import (
     NodeId,
     NodeSpec,
     Object,
+    Proxy,
     Role,
     Service,
     ServiceId,
@@ -501,6 +502,24 @@ class Control(Protocol):
         ...
 
 
+class Proxies(Protocol):
+    """The ingress and the function gateway on this node. Each method may raise ApiError."""
+
+    def state_of(self, name: str) -> tuple[Proxy | None, str | None]:
+        """Return its settings here; and why it does not serve, "" if it does, None if it starts."""
+        ...
+
+    def table(self, *, with_secrets: bool) -> dict[str, Any]:
+        """Return the routed services with their tasks, as JSON."""
+        ...
+
+    def follow(
+        self, name: str, *, with_secrets: bool
+    ) -> Callable[[trio.abc.Stream], Awaitable[None]]:
+        """Return what sends a proxy that table whenever it changes."""
+        ...
+
+
 class LocalNode(Protocol):
     @property
     def status(self) -> LocalStatus: ...
@@ -586,6 +605,9 @@ class LocalNode(Protocol):
 
     @property
     def gossip_state(self) -> GossipState: ...
+
+    @property
+    def proxies(self) -> Proxies: ...
 
     @property
     def recovery(self) -> Recovery: ...

@@ -83,7 +83,7 @@ def apply(
         for deployment in deployments:
             deployment.run(is_last=deployment is deployments[-1])
         if any(survey.has_routes for survey in surveys):
-            progress("The hosts of an Ingress answer while `swarmlet ingress serve` runs.")
+            progress("The hosts of an Ingress answer where `swarmlet ingress enable` runs it.")
     _tell_left_out(findings.remarks)
 
 

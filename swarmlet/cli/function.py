@@ -14,6 +14,13 @@ from swarmlet.cli.app import App, Failure, emit
 from swarmlet.cli.common import for_each, format_option, quiet_option, read_password
 from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import show
+from swarmlet.cli.proxies import (
+    access_log_option,
+    enable_proxy,
+    node_label_option,
+    settings_of,
+    trusted_option,
+)
 from swarmlet.cli.secret import STDIN, read_content
 from swarmlet.docker.parsing import parse_pair
 from swarmlet.util.numerals import parse_duration
@@ -56,52 +63,83 @@ _password = option(
 )
 
 
-@command()
-@option("--listen", default="127.0.0.1:8080", help="Address and port to listen on.")
-@option(
+_listen = option("--listen", default="127.0.0.1:8080", help="Address and port to listen on.")
+_timeout = option(
     "--timeout",
     type=Parsed(parse_duration, "duration"),
     default="60s",
     help="Longest time that a call may take.",
 )
-@option(
-    "--password-file",
-    default="",
-    metavar="PATH",
-    help="File with the password of the user admin, in place of the generated one.",
-)
-@option(
-    "--trusted-proxy",
-    "proxies",
-    multiple=True,
-    metavar="ADDRESS",
-    help="Address or subnet of a proxy whose X-Forwarded-For is passed on.",
-)
-@option(
+_callbacks = option(
     "--allow-callback",
     "callbacks",
     multiple=True,
     metavar="HOST[:PORT]",
     help="Let callbacks go there, although it is this host or link-local.",
 )
-@pass_app
-def serve(
-    app: App,
+
+
+def _settings(
     listen: str,
     timeout: int | str,
-    password_file: str,
     proxies: tuple[str, ...],
     callbacks: tuple[str, ...],
-) -> None:
-    """Serve functions over HTTP, for `faas-cli` and for callers, until SIGTERM.
+    access_log: bool,
+) -> dict[str, Any]:
+    return {
+        "Listen": listen,
+        "Timeout": parse_duration(timeout) if isinstance(timeout, str) else timeout,
+        "TrustedProxies": list(proxies),
+        "AllowedCallbacks": list(callbacks),
+        "AccessLog": access_log,
+    }
 
-    Runs on a manager, and may run on several.
+
+@command()
+@node_label_option
+@_listen
+@_timeout
+@trusted_option
+@_callbacks
+@access_log_option
+@pass_app
+def enable(app: App, node_label: str, **flags: Any) -> None:
+    """Run the gateway on every node, or on those with a label.
+
+    On a worker it only calls functions. Run it again, with all flags, to change the settings.
+
+    swarmlet function enable --listen :8080
+    """
+    enable_proxy(app, "functions", "the gateway", {**_settings(**flags), "NodeLabel": node_label})
+
+
+@command(help="Stop the gateway on all nodes. The functions stay.\n\nswarmlet function disable")
+@pass_app
+def disable(app: App) -> None:
+    app.client.delete("/swarmlet/proxies/functions")
+
+
+@command()
+@_listen
+@_timeout
+@option(
+    "--password-file",
+    default="",
+    metavar="PATH",
+    help="File with the password of the user admin, in place of the generated one.",
+)
+@trusted_option
+@_callbacks
+@access_log_option
+@pass_app
+def serve(app: App, password_file: str, **flags: Any) -> None:
+    """Run a gateway in the foreground on this manager, until SIGTERM.
+
+    `swarmlet function enable` has the nodes run it instead.
 
     swarmlet function serve --listen 10.0.0.5:8080 --password-file /etc/swarmlet/functions
     """
-    seconds = (parse_duration(timeout) if isinstance(timeout, str) else timeout) / 1e9
-    password = _read_password(password_file)
-    run(app.host, listen, seconds, password, proxies=proxies, callbacks=callbacks)
+    run(app.host, settings_of("functions", _settings(**flags)), _read_password(password_file))
 
 
 @command(options_first=True)
@@ -284,7 +322,7 @@ class _Gateway:
             connection.request(method, parts.path + target, body, {**login, **(headers or {})})
             answer = connection.getresponse()
         except (OSError, ValueError, http.client.HTTPException) as exc:
-            advice = "start it with `swarmlet function serve`, or name another with --gateway"
+            advice = "start it with `swarmlet function enable`, or name another with --gateway"
             raise Failure(f"no gateway answers at {self.url} ({exc}); {advice}") from None
         if answer.status >= 400:
             reason = b"".join(_body_of(answer)).decode(errors="replace").strip()

@@ -223,13 +223,18 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
     "ingress": (
         "Serve many services at one port, by host and path.",
         {
-            "serve": ("servers:serve", "Hand requests to services by host and path"),
+            "enable": ("ingress:enable", "Run the ingress on the nodes"),
+            "disable": ("ingress:disable", "Stop the ingress on the nodes"),
+            "ls": ("ingress:ls", "List the routes"),
+            "serve": ("ingress:serve", "Run an ingress in the foreground"),
         },
     ),
     "function": (
         "Manage functions: services that run when they are called. `faas-cli` works as well.",
         {
-            "serve": ("function:serve", "Serve functions over HTTP, as OpenFaaS does"),
+            "enable": ("function:enable", "Run the gateway of functions on the nodes"),
+            "disable": ("function:disable", "Stop the gateway on the nodes"),
+            "serve": ("function:serve", "Run a gateway in the foreground"),
             "deploy": ("function:deploy", "Create or replace a function"),
             "ls": ("function:ls", "List functions"),
             "invoke": ("function:invoke", "Call a function"),

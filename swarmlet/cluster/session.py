@@ -37,6 +37,7 @@ from swarmlet.model import (
     NodeId,
     Observation,
     PortConfig,
+    Proxy,
     ReplicatedVolume,
     Role,
     ServiceId,
@@ -212,6 +213,9 @@ class Kind(enum.StrEnum):
     SECRET = "secret"
     CONFIG = "config"
     VOLUME = "volume"
+    PROXY = "proxy"
+    ROUTE = "route"
+    PROXY_SECRET = "proxy_secret"
     NEWER = "newer"  # one that this release does not know: passed over
 
 
@@ -604,6 +608,39 @@ class PayloadView:
     is_template: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class HostTask:
+    """A task on its host's own network. It has no endpoint, so the node's address counts."""
+
+    task: TaskId
+    node: NodeId
+    ready: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RouteView:
+    """A service that the ingress or the gateway sends requests to (manager/routing.py)."""
+
+    id: ServiceId
+    name: str
+    routes: str = ""  # as its label has them
+    is_function: bool = False
+    #: During an update that changes the routes: those of the version before, and its tasks.
+    routes_before: str = ""
+    outdated: tuple[TaskId, ...] = ()
+    on_host: tuple[HostTask, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProxySecret:
+    """A secret that the ingress on this node needs."""
+
+    name: str
+    labels: Mapping[str, str]
+    data: bytes = field(repr=False)
+    created_at: float = 0.0
+
+
 RECORDS: dict[Kind, type] = {
     Kind.CLUSTER: ClusterView,
     Kind.NODE: NodeView,
@@ -615,4 +652,7 @@ RECORDS: dict[Kind, type] = {
     Kind.SECRET: PayloadView,
     Kind.CONFIG: PayloadView,
     Kind.VOLUME: ReplicatedVolume,
+    Kind.PROXY: Proxy,
+    Kind.ROUTE: RouteView,
+    Kind.PROXY_SECRET: ProxySecret,
 }

@@ -20,7 +20,7 @@ The map
     every host      daemon events imagegc imagesharing registry passwords localcalls swarmnetworks
     membership      membership joining founding enrolment admission removal clonednode
     a node          node listeners gossip gossipstate peercalls roots quorum clusterevents
-                    floatingips
+                    floatingips proxies proxyfeed proxytable
     a manager       manager raftlog rafttransport logkeys imagepinning autoscaling backuptimer
     disasters       backup recovery splitbrain
 

@@ -19,7 +19,7 @@ import trio
 
 from overlay.savedsettings import SavedSettings
 from swarmlet import VERSION
-from swarmlet.api.backend import InitRequest, JoinRequest, LocalState, LocalStatus
+from swarmlet.api.backend import InitRequest, JoinRequest, LocalState, LocalStatus, Proxies
 from swarmlet.api.server import client_context, make_router, serve_tcp
 from swarmlet.daemon import hostshutdown
 from swarmlet.daemon.config import Settings, address_alone, parse_address, was_in_cluster
@@ -34,6 +34,7 @@ from swarmlet.engine.networks.addressing import pools_of
 from swarmlet.engine.resolvconf import ResolvConfWatcher
 from swarmlet.engine.tasks import TaskController, TaskDetails
 from swarmlet.files.trees import remove_all
+from swarmlet.http.exchange import ApiError
 from swarmlet.http.listeners import clear_way, open_to_group, serve_local, unix_listener
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Digest
@@ -382,6 +383,14 @@ class Daemon:
     @property
     def gossip_state(self) -> GossipState:
         return NodeGossipState(self.node)
+
+    @property
+    def proxies(self) -> Proxies:
+        if self.node is None:
+            raise ApiError(
+                503, "this node is not in a swarm; run `swarmlet init` or `swarmlet join`"
+            )
+        return self.node.proxies
 
     @property
     def sharing(self) -> NodeSharing:

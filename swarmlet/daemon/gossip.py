@@ -397,6 +397,17 @@ class NodeGossip:
         return self._silent | self._answering
 
     @property
+    def silent(self) -> Collection[NodeId]:
+        """The nodes whose hosts do not answer."""
+        return self._silent
+
+    @property
+    def suspects(self) -> set[NodeId]:
+        """The nodes that gossip has doubts about, unless their hosts were found to answer."""
+        doubted = {NodeId(m) for m, view in self.members.items() if view.state is not State.ALIVE}
+        return doubted - self._answering
+
+    @property
     def serving(self) -> set[NodeId]:
         """The nodes whose tasks get requests: also those whose hosts answer without a daemon."""
         alive = {NodeId(m) for m, view in self.members.items() if view.state <= State.SUSPECT}

@@ -33,6 +33,7 @@ NOT_OURS = (
     "swarmlet.addons.cri",
     "swarmlet.addons.functions",
     "swarmlet.addons.ingress",
+    "swarmlet.addons.proxy",
     "swarmlet.addons.scan",
     "swarmlet.runtime.audit",
     "swarmlet.runtime.oci",

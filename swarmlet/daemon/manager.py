@@ -43,12 +43,14 @@ from swarmlet.daemon.splitbrain import (
     SplitBrainDetector,
     find_successor,
 )
+from swarmlet.fields.errors import SpecError
 from swarmlet.identity import Vault, new_key
 from swarmlet.identity.certificates import digest_of
 from swarmlet.manager import autolock
 from swarmlet.manager.control import Control
 from swarmlet.manager.dispatcher import Dispatcher, ReportCopy
 from swarmlet.manager.downcheck import ReachNode
+from swarmlet.manager.errors import ControlError
 from swarmlet.manager.forcenewcluster import forget_keys, is_reborn, rebirth, without_retired
 from swarmlet.manager.gossipkeys import first_key
 from swarmlet.manager.imagepins import PinImage
@@ -65,6 +67,7 @@ from swarmlet.manager.membership import (
     next_change,
     voters_wanted,
 )
+from swarmlet.manager.networks import default_ingress, lacks_ingress
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -337,6 +340,7 @@ class Manager:
                 nursery.start_soon(survey.run)
                 late = LateImages(leadership, self._pin_image)
                 nursery.start_soon(self._boundary.keep_up, late.run)
+                nursery.start_soon(self._boundary.keep_up, self._make_ingress_network, control)
                 nursery.start_soon(self._give_way)
                 nursery.start_soon(self._watch_for_successor)
                 nursery.start_soon(Autoscaler(leadership, self._dial_api, self._boundary).run)
@@ -344,6 +348,19 @@ class Manager:
             finally:
                 self.term = None
                 logger.info("leadership ended term=%d", status.term)
+
+    async def _make_ingress_network(self, control: Control) -> None:
+        """For services that got their routes from a release whose proxies needed no network."""
+        reason = ""
+        while any(
+            lacks_ingress(self.store.state, s.spec) for s in self.store.state.services.values()
+        ):
+            try:
+                await control.create_network(default_ingress(self.store.state))
+            except (ControlError, SpecError) as exc:
+                if reason != (reason := str(exc)):
+                    logger.warning("routed services have no addresses reason=%s", exc)
+                await trio.sleep(PERIOD)
 
     async def _watch_for_successor(self) -> None:
         while True:

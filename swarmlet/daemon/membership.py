@@ -38,7 +38,7 @@ from swarmlet.daemon.joining import (
     forget_cluster,
     join_cluster,
 )
-from swarmlet.daemon.node import Node
+from swarmlet.daemon.node import Node, has_proxies
 from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import discard_superseded_log
 from swarmlet.daemon.removal import removed_text
@@ -64,6 +64,7 @@ lazy from swarmlet.cluster.store import NotLeader
 lazy from swarmlet.daemon.backup import back_up, read_backup_untrusted, restore_cluster
 lazy from swarmlet.daemon.founding import found_cluster
 lazy from swarmlet.daemon.logkeys import keys_for_raft
+lazy from swarmlet.daemon.proxies import end_proxies
 lazy from swarmlet.daemon.recovery import NodeRecovery
 lazy from swarmlet.manager.view import remember
 
@@ -255,7 +256,7 @@ class MembershipController:
                         clonednode.leave_note, self._settings.state_dir, original
                     )
                 await end_tasks(self._supervisor)
-                await leave_storage(self._executor)
+                await self._end_helpers()
                 await self._network.leave()
 
     # What the API asks.
@@ -458,7 +459,7 @@ class MembershipController:
                 await self._end()
             with self._still_in("leaving failed", "run `swarmlet leave` again"):
                 await end_tasks(self._supervisor)
-                await leave_storage(self._executor)
+                await self._end_helpers()
                 await self._network.leave()
                 await forget_cluster(self._settings, self._vault)
             self._error = ""
@@ -484,10 +485,16 @@ class MembershipController:
         if self._error:
             raise Conflicting(f"this node has state of a cluster that it cannot use: {self._error}")
 
+    async def _end_helpers(self) -> None:
+        """End the processes that outlive the daemon, but not the node."""
+        if has_proxies(self._settings.run_dir):
+            await end_proxies(self._settings.run_dir)
+        await leave_storage(self._executor)
+
     async def _give_up(self) -> None:
         if self.node is not None:
             await self._end()
-        await leave_storage(self._executor)
+        await self._end_helpers()
         await self._network.leave()
         await forget_cluster(self._settings, self._vault)
 

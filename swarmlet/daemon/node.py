@@ -14,6 +14,7 @@ import random
 import time
 from collections.abc import Callable, Collection, Mapping
 from functools import cache, partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import trio
@@ -23,7 +24,14 @@ from swarmlet.agent.agent import Agent
 from swarmlet.agent.images import serve_blobs
 from swarmlet.agent.nodestorage import NodeAccess, NodeStorage
 from swarmlet.cluster.assignment import Assignment
-from swarmlet.cluster.session import BlobRequest, CloneNotice, FloatingView, ManagerView, Welcome
+from swarmlet.cluster.session import (
+    BlobRequest,
+    CloneNotice,
+    FloatingView,
+    Kind,
+    ManagerView,
+    Welcome,
+)
 from swarmlet.cluster.state import SCHEMA, ClusterState
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever, who_may
 from swarmlet.daemon.clonednode import CloneDetector
@@ -45,13 +53,15 @@ from swarmlet.daemon.splitbrain import SplitBrainDetector, ask_epoch, is_promote
 from swarmlet.engine.executor import Executor
 from swarmlet.engine.overrides import Overrides
 from swarmlet.http.connections import Clients
+from swarmlet.http.exchange import ApiError
 from swarmlet.http.exchange import Peer as ApiPeer
 from swarmlet.http.listeners import serve_peer
 from swarmlet.http.serving import Respond
 from swarmlet.identity import ClusterClock, Credentials, Vault
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.images.store import ImageStore
-from swarmlet.model import ARCHITECTURES, NodeFacts, NodeId, Role, Table
+from swarmlet.model import ARCHITECTURES, NodeFacts, NodeId, Proxy, Role, Table
+from swarmlet.model.proxies import PROXIES
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.natpeers import elsewhere
 from swarmlet.runtime.supervisor import Supervisor
@@ -79,6 +89,7 @@ lazy from swarmlet.daemon.enrolment import ManagerEnrolment
 lazy from swarmlet.daemon.floatingips import FloatingIps
 lazy from swarmlet.daemon.imagepinning import ImagePinner
 lazy from swarmlet.daemon.manager import Manager
+lazy from swarmlet.daemon.proxies import NodeProxies
 
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
@@ -111,6 +122,11 @@ FLOOR_INTERVAL = 86_400.0
 ADDRESS_LOOK, DOMAIN_LOOK = 1.0, 20.0
 
 LOCKED = "it has been locked since its start: run `swarmlet unlock` on it"
+
+
+def has_proxies(run_dir: Path) -> bool:
+    """Whether any daemon has started the ingress or the gateway here, and none has stopped it."""
+    return any((run_dir / "helpers" / name).exists() for name in PROXIES)
 
 
 class Node:
@@ -184,6 +200,9 @@ class Node:
         )
         self._nursery: trio.Nursery | None = None
         self._floating: FloatingIps | None = None  # once the swarm has one
+        self._proxies: NodeProxies | None = None  # once one is used on this node
+        self._run_dir = supervisor.run_dir
+        self._had_proxies = has_proxies(supervisor.run_dir)
         self._images = images
         self.pinner: ImagePinner | None = None  # on a manager
         self.renewer = Renewer(
@@ -231,6 +250,7 @@ class Node:
             distance=self.gossip.distance,
             reach=self.gossip.reach,
             storage=self.storage.report,
+            limit_applied=lambda index: self._proxies.limit(index) if self._proxies else index,
             assigned=self._assigned,
             welcomed=self._welcomed,
             hear_time=self._hear_time,
@@ -307,6 +327,22 @@ class Node:
         """Those of the swarm, whoever holds them."""
         cluster = self.agent.cluster()
         return cluster.floating.addresses if cluster is not None and cluster.floating else ()
+
+    @property
+    def proxies(self) -> NodeProxies:
+        """The ingress and the gateway on this node. They are loaded when they are asked for."""
+        if self._proxies is None:
+            if self._nursery is None:
+                raise ApiError(503, "this node is starting; try again in a moment")
+            self._proxies = NodeProxies(
+                self.agent,
+                self.gossip,
+                store=lambda: self.manager.store if self.manager and self._state() else None,
+                run_dir=self._run_dir,
+                socket_path=self._settings.socket_path,
+            )
+            self._nursery.start_soon(self._boundary.keep_up, self._proxies.run)
+        return self._proxies
 
     @property
     def credentials(self) -> Credentials:
@@ -564,6 +600,8 @@ class Node:
 
     def _assigned(self, assignment: Assignment) -> None:
         self.storage.assign(assignment)
+        if self._proxies or self._had_proxies or any(assignment.all(Kind.PROXY, Proxy)):
+            self.proxies.assigned()
         self._look_at_role()
         cluster = self.agent.cluster()
         self._assign_floating(cluster.floating if cluster is not None else None)
@@ -665,6 +703,8 @@ class Node:
         self.agent.network.mask(alive=alive, dead=dead)
         self._dead = frozenset(dead)
         self.storage.poke()
+        if self._proxies is not None:
+            self._proxies.poke()
         self.agent.link.doubt(self.gossip.unheard)
 
     # Streams to and from other nodes.

@@ -1,10 +1,9 @@
-"""HTTP/1.1 servers and proxies on Trio and h11, shared by the daemon's API and the add-ons.
+"""HTTP/1.1 servers and clients on Trio and h11, shared by the daemon's API and the add-ons.
 
     listeners.py     accepts clients on a Unix socket or on TCP; connections.py limits them by user
     serving.py       reads requests from a connection and writes the responses, within limits
     exchange.py      the request, and the kinds of response: JSON, a stream, an upgraded connection
     upstream.py      a connection to a server to which requests are forwarded
-    reverseproxy.py  forwards a web client's request to a container, over pooled connections
     websocket.py     WebSocket, and basicauth.py HTTP's Basic authentication
 
 What always holds

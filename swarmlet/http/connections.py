@@ -21,8 +21,8 @@ CLIENTS_MAX: Final = 1280
 CLIENTS_PER_USER_MAX: Final = 640
 #: How many more only root may have.
 ROOM_FOR_ROOT: Final = 32
-#: Connections to containers' ports, besides those: the public decides how many of them ingress and
-#: gateway want. Fewer than a leader takes of one manager, since commands go there as well.
+#: Connections to containers' ports, besides those: the clients of a port-forward decide how many
+#: there are. Fewer than a leader takes of one manager, since commands go there as well.
 TUNNELS_MAX: Final = 1408
 #: Root's name as a user of the Unix socket; clients over TCP are named by address.
 ROOT: Final = "uid 0"

@@ -5,8 +5,6 @@ An answer is one of three:
     Response   a body that is in memory
     Streamed   a body that a function writes chunk by chunk, as long as the client stays
     Upgraded   no HTTP any more: the function gets the bare stream (attach, exec)
-
-A proxy has a fourth, Relayed: it does not know the head yet, and has to act while it waits for it.
 """
 
 from __future__ import annotations
@@ -52,8 +50,6 @@ MESSAGE_CHARACTERS_MAX = 2000
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 Send: TypeAlias = Callable[[bytes], Awaitable[None]]
-#: Sends the head of an answer, by status and headers, and returns what sends its body.
-Begin: TypeAlias = Callable[[int, Headers], Awaitable[Send]]
 
 
 class ApiError(Exception):
@@ -313,17 +309,6 @@ class Upgraded:
 
 
 Answer: TypeAlias = Response | Streamed | Upgraded
-
-
-@dataclass(frozen=True, slots=True)
-class Relayed:
-    """*run* begins an answer and writes all of it, or returns one; it may read the request, too.
-
-    It is cancelled when the client goes away. A refusal that it returns after it has begun breaks
-    the answer off.
-    """
-
-    run: Callable[[Begin], Awaitable[Response | Upgraded | None]]
 
 
 def values_of(headers: Headers, name: str) -> list[str]:

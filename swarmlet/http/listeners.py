@@ -34,12 +34,11 @@ from swarmlet.http.connections import (
     Clients,
     Entrance,
 )
-from swarmlet.http.exchange import Answer, Peer, Relayed, Request, error_response
+from swarmlet.http.exchange import Answer, Peer, Request, error_response
 from swarmlet.http.serving import (
     CLOSE_SECONDS,
     GONE,
     Respond,
-    RespondOrRelay,
     contained,
     linger,
     serve_stream,
@@ -67,7 +66,7 @@ PLAIN_HTTP = (
 HANDSHAKE_SECONDS = 10.0
 #: The value of SO_PEERCRED (unix(7)): pid, uid, gid.
 CREDENTIALS: Final = struct.Struct("3i")
-#: Where ingress and gateway ask for a connection to a container's port.
+#: Where Kubernetes' port-forward asks for a connection to a container's port.
 TUNNEL: Final = re.compile("/swarmlet/containers/[^/]+/connect")
 
 
@@ -126,7 +125,7 @@ async def serve_tcp(
 async def serve_http(
     host: str,
     port: int,
-    respond: RespondOrRelay,
+    respond: Respond,
     context: ssl.SSLContext | None = None,
     *,
     may_pause: bool = False,
@@ -141,7 +140,7 @@ async def serve_http(
         keep_alive(stream, may_pause=True)
         secured = stream if context is None else TlsStream(stream, context, server_side=True)
 
-        async def answer(request: Request) -> Answer | Relayed:
+        async def answer(request: Request) -> Answer:
             return await respond(replace(request, address=user))
 
         await _serve_client(clients, user, secured, answer, may_pause=may_pause)
@@ -214,7 +213,7 @@ async def _serve_client(
     clients: Clients,
     user: str,
     stream: trio.SocketStream | TlsStream,
-    respond: RespondOrRelay,
+    respond: Respond,
     *,
     has_tunnels: bool = False,
     may_pause: bool = False,
@@ -240,9 +239,7 @@ async def _serve_client(
         await trio.aclose_forcefully(stream)
 
 
-async def serve_peer(
-    peers: Clients, stream: trio.abc.Stream, respond: RespondOrRelay, peer: Peer
-) -> None:
+async def serve_peer(peers: Clients, stream: trio.abc.Stream, respond: Respond, peer: Peer) -> None:
     """Serve a connection of another node. The transport bounds those, and *peers* their tunnels."""
     with trio.CancelScope() as scope:
         client = Client(peer.node, scope.cancel)
@@ -260,8 +257,8 @@ def _note_idle(client: Client, idle: bool) -> None:
 
 
 async def _count_tunnel(
-    clients: Clients, client: Client, respond: RespondOrRelay, request: Request
-) -> Answer | Relayed:
+    clients: Clients, client: Client, respond: Respond, request: Request
+) -> Answer:
     if TUNNEL.fullmatch(request.path) and not clients.make_tunnel(client):
         # Not 503, which would mean that the container's node is lost.
         text = "this node has too many connections to containers; try again later"

@@ -36,10 +36,8 @@ from swarmlet.http.exchange import (
     Peer,
     Query,
     RawStream,
-    Relayed,
     Request,
     Response,
-    Send,
     Streamed,
     Upgraded,
     error_response,
@@ -85,7 +83,6 @@ async def _send_paced(stream: trio.SocketStream, chunks: list[bytes]) -> None:
 REASONS = {status.value: status.phrase for status in HTTPStatus}
 Respond: TypeAlias = Callable[[Request], Awaitable[Answer]]
 #: The same for a proxy, too.
-RespondOrRelay: TypeAlias = Callable[[Request], Awaitable[Answer | Relayed]]
 
 #: Request line and headers together.
 HEAD_BYTES_MAX = 64 * 1024
@@ -127,7 +124,7 @@ GONE = (trio.BrokenResourceError, trio.ClosedResourceError, OSError)
 
 async def serve_stream(
     stream: trio.abc.Stream,
-    respond: RespondOrRelay,
+    respond: Respond,
     *,
     peer: Peer | None = None,
     on_idle: Callable[[bool], None] = lambda idle: None,
@@ -169,7 +166,7 @@ class _Connection:
     def __init__(
         self,
         stream: trio.abc.Stream,
-        respond: RespondOrRelay,
+        respond: Respond,
         peer: Peer | None,
         on_idle: Callable[[bool], None],
         may_pause: bool,
@@ -330,7 +327,7 @@ class _Connection:
 
     # Sending.
 
-    async def _answer(self, request: Request, answer: Answer | Relayed) -> bool:
+    async def _answer(self, request: Request, answer: Answer) -> bool:
         """Send *answer*, and release what it holds; return whether it has ended as HTTP's do."""
         try:
             match answer:
@@ -339,8 +336,6 @@ class _Connection:
                     return True
                 case Streamed():
                     return await self._send_streamed(request, answer)
-                case Relayed():
-                    return await self._send_relayed(request, answer)
                 case Upgraded():
                     await self._hand_over(request, answer)
                     return False
@@ -411,38 +406,6 @@ class _Connection:
         if complete:
             await self._send(h11.EndOfMessage())
         return complete
-
-    async def _send_relayed(self, request: Request, answer: Relayed) -> bool:
-        """Return False when the client is gone, or the body broke off."""
-        has_head = has_ended = False
-        instead: Response | Upgraded | None = None
-
-        async def send(chunk: bytes) -> None:
-            await self._send(h11.Data(data=chunk))
-
-        async def begin(status: int, headers: Headers) -> Send:
-            nonlocal has_head
-            has_head = True
-            # A server that agrees still gets the rest of the body.
-            closing = self._closing(request) if status >= 300 else ()
-            await self._send_head(status, (*headers, *closing))
-            return send
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch, nursery.cancel_scope, True)
-            instead, has_ended = await answer.run(begin), True
-            nursery.cancel_scope.cancel()
-        if not has_ended:
-            return False
-        if instead is None:
-            await self._send(h11.EndOfMessage())
-            return True
-        if has_head:
-            assert isinstance(instead, Response)
-            reason = instead.body.decode().strip()
-            logger.warning("answer broken off path=%s reason=%s", request.path, reason)
-            return False
-        return await self._answer(request, instead)
 
     async def _watch(self, scope: trio.CancelScope, reads_body: bool) -> None:
         """Cancel *scope* when the client goes away in the middle of a streamed answer.

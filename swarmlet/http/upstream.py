@@ -45,10 +45,6 @@ class Broken(Exception):
     """The other node closed the stream, or did not answer as HTTP does."""
 
 
-class Unanswered(Broken):
-    """That was before the head of an answer had come."""
-
-
 class Unusable(Broken):
     """An answer came, but is too long or not JSON: asking again would bring the same."""
 
@@ -139,8 +135,8 @@ class Upstream:
                 raise Broken(f"the stream broke: {exc}") from exc
 
     async def receive_head(self) -> Head:
-        """Raises Unanswered."""
-        with _breaking(Unanswered):
+        """Raises Broken."""
+        with _breaking():
             answer = await self._wire.receive_head()
         self._status = answer.status_code
         is_upgraded = isinstance(answer, h11.InformationalResponse)
@@ -158,12 +154,6 @@ class Upstream:
             return False
         protocol.start_next_cycle()
         return True
-
-    @property
-    def is_quiet(self) -> bool:
-        """Whether nothing has come since the last answer, not even the end."""
-        stream, (leftover, _) = self._wire.stream, self._wire.protocol.trailing_data
-        return not leftover and isinstance(stream, RawStream) and stream.is_quiet
 
     def raw(self) -> RawStream:
         """The stream behind an answer that ended HTTP (Head.is_upgraded)."""
@@ -186,14 +176,14 @@ class Upstream:
 
 
 @contextmanager
-def _breaking(kind: type[Broken] = Broken) -> Iterator[None]:
-    """Raise *kind* for what a peer or the network does wrong."""
+def _breaking() -> Iterator[None]:
+    """Raise Broken for what a peer or the network does wrong."""
     try:
         yield
     except h11.RemoteProtocolError as exc:
-        raise kind(f"not HTTP: {exc}") from exc
+        raise Broken(f"not HTTP: {exc}") from exc
     except FAULTS as exc:
-        raise kind(f"the stream broke: {exc}") from exc
+        raise Broken(f"the stream broke: {exc}") from exc
 
 
 async def fetch(stream: trio.abc.Stream, target: str, *, bytes_max: int) -> tuple[int, Any]:

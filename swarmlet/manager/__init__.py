@@ -54,7 +54,7 @@ The map
                       volumeconversions
     allocation        allocator addresses ports subnets hostconflicts encryption
     dispatch          dispatcher sessions assignments assignmentitems assignmentdiffs nodetasks
-                      draining imagecopies logretention
+                      draining imagecopies logretention routing
     nodes             liveness downcheck membership (who votes in Raft) levels (upgrades)
     cluster's record  clustersteps gossipkeys gossippreset rootrotation forcenewcluster
     the loop          leadership view observations taskindex decisions changes clock debounce

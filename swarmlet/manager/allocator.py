@@ -29,7 +29,7 @@ from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.addresses import AddressCounts, packed, parse_address, parse_subnet
 from swarmlet.manager.errors import Exhausted
-from swarmlet.manager.lookup import is_away
+from swarmlet.manager.lookup import is_away, is_on_ingress
 from swarmlet.manager.ports import Ports
 from swarmlet.manager.subnets import choose_subnet, choose_vni
 from swarmlet.model import (
@@ -42,7 +42,6 @@ from swarmlet.model import (
     NodeId,
     OfflinePolicy,
     PortConfig,
-    PublishMode,
     Service,
     ServiceSpec,
     Table,
@@ -85,7 +84,7 @@ class Allocator:
         return choose_vni(self._state, NetworkId(self._rng.randbytes(8).hex()))
 
     def endpoints_of_task(self, task: Task) -> tuple[Endpoint, ...]:
-        """An endpoint on each network of *task*, and on ingress if it publishes there.
+        """An endpoint on each network of *task*, and on ingress if it is reached there.
 
         Raises:
             Exhausted: a network has no address left, or is gone.
@@ -93,8 +92,7 @@ class Allocator:
         template = self._state.template_of(task)
         targets = [NetworkId(a.target) for a in template.overlays] if template else []
         ingress = self._state.ingress
-        ports = self._state.ports_of(task)
-        if ingress is not None and any(p.mode is PublishMode.INGRESS for p in ports):
+        if ingress is not None and is_on_ingress(self._state, task):
             targets.append(ingress.id)
         return tuple(self.endpoint(target) for target in targets)
 

@@ -25,7 +25,7 @@ from swarmlet.cluster.session import (
     TaskAssignment,
 )
 from swarmlet.cluster.state import ClusterState
-from swarmlet.manager import floatingips
+from swarmlet.manager import floatingips, routing
 from swarmlet.manager.assignmentdiffs import (
     EMPTY,
     AssignmentDiff,
@@ -78,6 +78,7 @@ from swarmlet.model import (
     Node,
     NodeId,
     Object,
+    Proxy,
     PublishMode,
     Role,
     Service,
@@ -89,6 +90,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.identifiers import digest_in
 from swarmlet.model.localvolumes import keeps_anonymous_volumes
+from swarmlet.model.proxies import INGRESS, LEVEL, runs_on
 from swarmlet.util.codec import pack
 from swarmlet.util.mapdiff import differing
 from swarmlet.util.records import dataclass
@@ -311,7 +313,52 @@ class Assignments:
         if tags := self._tag_holders.get(node):
             name = f"tags of {node}"
             shared[name] = self._part(name, partial(self._tag_items, tags))
+        for name, make_part in self._proxy_parts(self._state.nodes.get(node)):
+            shared[name] = self._part(name, make_part)
         return Plan(shared, own)
+
+    def _proxy_parts(self, node: Node | None) -> Iterator[tuple[str, Callable[[], Items]]]:
+        proxies = [row for row in self._state.rows(Table.PROXY).values() if runs_on(row, node)]
+        for proxy in proxies:
+            yield f"proxy {proxy.id}", partial(self._proxy_items, proxy)
+        is_manager = node is not None and node.role is Role.MANAGER and node.facts.schema >= LEVEL
+        if self._routed and (proxies or is_manager):
+            yield "the routes", self._route_items
+
+    @cached_property
+    def _routed(self) -> list[Service]:
+        source = (self._state.tables.get(Table.SERVICE),)
+        return self._made.find(
+            ("routed",), source, lambda: (routing.routed_services(self._state), True)
+        )
+
+    def _proxy_items(self, proxy: Proxy) -> Items:
+        def pack_all() -> tuple[Items, bool]:
+            secrets = routing.proxy_secrets(self._state) if proxy.id == INGRESS else {}
+            items = {ItemKey(Kind.PROXY_SECRET, id_): pack(one) for id_, one in secrets.items()}
+            return {**items, ItemKey(Kind.PROXY, proxy.id): pack(proxy)}, True
+
+        source = proxy, self._routed, self._state.tables.get(Table.SECRET)
+        return self._made.find(("proxy", proxy.id), source, pack_all)
+
+    def _route_items(self) -> Items:
+        """Most are made from their services alone. The others are, at every view."""
+        unended = self.roster.unended
+
+        def split() -> tuple[tuple[Items, list[Service]], bool]:
+            moving = routing.depend_on_tasks(self._routed, unended)
+            ids = {service.id for service in moving}
+            return (
+                pack_all([one for one in self._routed if one.id not in ids], False),
+                moving,
+            ), True
+
+        def pack_all(services: list[Service], with_tasks: bool) -> Items:
+            views = routing.route_views(self._view, services, with_tasks=with_tasks)
+            return {ItemKey(Kind.ROUTE, view.id): pack(view) for view in views}
+
+        steady, moving = self._made.find(("routes",), (self._routed, unended), split)
+        return {**steady, **pack_all(moving, True)} if moving else steady
 
     @cached_property
     def _encrypted(self) -> set[NetworkId]:

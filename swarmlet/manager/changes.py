@@ -20,6 +20,7 @@ from swarmlet.manager.addresses import AddressCounts
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.decisions import (
     Adopt,
+    Attach,
     Attempt,
     Connect,
     Decision,
@@ -151,6 +152,8 @@ def subject_of(decision: Decision) -> Object:
             return service
         case SetDesired(task=task) | Adopt(task=task) | Place(task=task) | End(task=task):
             return task
+        case Attach(task):
+            return task
         case Connect(node):
             return node
         case Relist(row=row) | Store(row=row) | Forget(row=row):
@@ -188,6 +191,10 @@ def _enact(
             assert state.ingress is not None
             endpoint = allocator.endpoint(state.ingress.id)
             draft.put(dataclasses.replace(node, ingress=endpoint, updated_at=now))
+        case Attach(task):
+            assert state.ingress is not None
+            endpoint = dataclasses.replace(allocator.endpoint(state.ingress.id), is_late=True)
+            _edit(draft, task, now, endpoints=(*task.endpoints, endpoint))
         case Relist(row):
             draft.put(dataclasses.replace(row, removed=False, updated_at=now))
         case Store(row):

@@ -150,6 +150,13 @@ class Connect:
 
 
 @dataclass(frozen=True, slots=True)
+class Attach:
+    """Give the task, which is placed already, an address on the ingress network."""
+
+    task: Task
+
+
+@dataclass(frozen=True, slots=True)
 class Relist:
     """Let users see a secret or config again that they had removed."""
 
@@ -173,6 +180,7 @@ Decision: TypeAlias = (
     | SetDesired
     | Adopt
     | Place
+    | Attach
     | End
     | SetUpdate
     | RollBack

@@ -16,6 +16,7 @@ from functools import cache, partial
 from swarmlet.manager.levels import is_outdated
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, Task, TaskId
+from swarmlet.model.routes import is_routed
 from swarmlet.util.records import dataclass
 
 #: Seconds that a task runs on at most, for load balancers that do not say that they have followed.
@@ -108,7 +109,8 @@ def _verdict(agents: Collection[Position], index: int, *, is_overdue: bool) -> b
 
 def _is_drained(view: View, task: Task) -> bool:
     """Whether load balancers sent to *task* until now."""
-    if not task.endpoints or task.service not in view.state.services:
+    service = view.state.services.get(task.service)
+    if service is None or not (task.endpoints or is_routed(service.spec.labels)):
         return False  # no client is to reach it
     seen = view.observations.get(task.id)
     return seen is not None and seen.ready

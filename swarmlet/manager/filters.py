@@ -23,6 +23,7 @@ from swarmlet.manager.hostconflicts import (
     ports_in_use,
     shuts_down,
 )
+from swarmlet.manager.lookup import is_on_ingress
 from swarmlet.manager.updateorder import starts_first
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -175,7 +176,7 @@ def read_version(state: ClusterState, task: Task) -> Version | None:
     ports = state.asked_ports_of(task)
     requests = tuple(one for container in template.containers for one in container.devices)
     networks = [state.networks.get(NetworkId(one.target)) for one in template.overlays]
-    if any(port.mode is PublishMode.INGRESS for port in ports):
+    if is_on_ingress(state, task):
         networks.append(state.ingress)
     needs = Needs(
         placement=replace(template.placement, max_replicas_per_node=0),

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from swarmlet.cluster.state import ClusterState, Draft
-from swarmlet.manager import attachments, floatingips, imagetags, secrets
+from swarmlet.manager import attachments, floatingips, imagetags, routing, secrets
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.errors import Conflicting, NotFound
 from swarmlet.manager.lookup import check_version
@@ -85,6 +85,9 @@ KINDS: Final[frozendict[Table, Kind]] = frozendict(
         Table.BACKUP_SCHEDULE: Kind(is_named=False, admit=_admit_if_current),
         Table.FLOATING_IP: Kind(
             is_named=False, admit=lambda put, asked, current: floatingips.admit(put.state, asked)
+        ),
+        Table.PROXY: Kind(
+            is_named=False, admit=lambda put, asked, current: routing.admit(put.state, asked)
         ),
         Table.IMAGE_TAG: Kind(
             is_named=False,

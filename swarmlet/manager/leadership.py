@@ -32,6 +32,7 @@ from swarmlet.manager import (
     reaper,
     replication,
     rootrotation,
+    routing,
     scheduler,
 )
 from swarmlet.manager.allocator import Allocator
@@ -167,6 +168,7 @@ class Leadership:
             orchestrator.reconcile_in_steps,
             self._replicate,  # between these two, so that one look is enough for a failover
             self._schedule,
+            routing.LateAddresses().attach,
             scheduler.connect_nodes,  # last: a new node must not take a replica's address
         )
         began = trio.current_time()  # not the cluster's time, which may be put right later

@@ -6,7 +6,8 @@ from typing import Any
 
 from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
-from swarmlet.model import Cluster, NodeId, NodeState, Table
+from swarmlet.model import Cluster, NodeId, NodeState, PublishMode, Table, Task
+from swarmlet.model.objects import needs_proxy_address
 
 
 def cluster_of(state: ClusterState) -> Cluster:
@@ -48,3 +49,11 @@ def refuse_taken_name(state: ClusterState, table: Table, name: str) -> None:
             if table is Table.NETWORK:
                 kind = "network with name"
             raise Conflicting(f"{kind} {name} already exists (id {row.id}); choose another name")
+
+
+def is_on_ingress(state: ClusterState, task: Task) -> bool:
+    """Whether *task* needs an address there: for published ports, or for the proxies."""
+    if any(port.mode is PublishMode.INGRESS for port in state.asked_ports_of(task)):
+        return True
+    service, template = state.services.get(task.service), state.template_of(task)
+    return bool(service and template and needs_proxy_address(service.spec.labels, template))

@@ -42,6 +42,7 @@ from swarmlet.model import (
     Task,
 )
 from swarmlet.model.networkoptions import flag_of, needs_ipv6
+from swarmlet.model.objects import needs_proxy_address
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import longest_beside
 from swarmlet.model.validation import VXLAN_OPTION, check_network_spec
@@ -128,14 +129,15 @@ def see_to_ingress(
     allocator: Allocator,
     leadership: Leadership,
 ) -> None:
-    """Make the ingress network when the first service publishes a port through it."""
+    """Make the ingress network when the first service publishes a port, or has a route."""
     if lacks_ingress(state, spec):
         _new(state, draft, default_ingress(state), allocator, leadership)
 
 
 def lacks_ingress(state: ClusterState, spec: ServiceSpec) -> bool:
     """Whether see_to_ingress() would make one for that service."""
-    return state.ingress is None and any(p.mode is PublishMode.INGRESS for p in spec.endpoint.ports)
+    is_published = any(port.mode is PublishMode.INGRESS for port in spec.endpoint.ports)
+    return state.ingress is None and (is_published or needs_proxy_address(spec.labels, spec.task))
 
 
 def default_ingress(state: ClusterState) -> NetworkSpec:

@@ -25,7 +25,9 @@ from swarmlet.model import (
     TaskState,
 )
 from swarmlet.model.localvolumes import Replica
+from swarmlet.model.proxies import FUNCTIONS, runs_on
 from swarmlet.model.replicatedvolumes import StorageReport
+from swarmlet.model.routes import FUNCTION
 from swarmlet.util.records import dataclass
 
 #: A slot, or the node of a global service.
@@ -81,9 +83,11 @@ class View:
 
     def for_node(self, node: NodeId) -> View:
         """What *node* may know as a worker: the services that it has tasks of, ended ones too, and
-        their secrets and configs."""
+        their secrets and configs. If it runs the function gateway, also all functions."""
         state = self.state
         here = {task.service for task in state.tasks.values() if task.node == node}
+        if runs_on(state.find(Table.PROXY, FUNCTIONS), state.nodes.get(node)):
+            here |= {one.id for one in state.services.values() if FUNCTION in one.spec.labels}
         services: Mapping[str, Any] = {
             id_: service for id_, service in state.services.items() if id_ in here
         }

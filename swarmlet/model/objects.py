@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import ClassVar, Final, NewType, TypeAlias
 
+from swarmlet.model.routes import is_routed
 from swarmlet.model.specs import (
     ClusterSpec,
     NetworkSpec,
@@ -55,6 +56,7 @@ class Table(enum.StrEnum):
     BACKUP_SCHEDULE = "backup_schedule"
     VOLUME = "volume"
     FLOATING_IP = "floating_ip"
+    PROXY = "proxy"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -64,6 +66,7 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.BACKUP_SCHEDULE: 25,
     Table.VOLUME: 25,
     Table.FLOATING_IP: 25,
+    Table.PROXY: 25,
 }
 
 
@@ -199,6 +202,7 @@ class Endpoint:
     address: str = ""
     mac: str = ""
     address_ipv6: str = ""  # where the network has *pools_ipv6*
+    is_late: bool = False  # its task was running already, and its other interfaces keep their names
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -299,11 +303,21 @@ class Service:
         """The version whose tasks count. A change of a scheduled job waits for its next run."""
         return self.run_version if self.spec.schedule and self.run_version else self.spec_version
 
+    @property
+    def is_published(self) -> bool:
+        """Whether it has a port on every node."""
+        return any(port.mode is PublishMode.INGRESS for port in self.ports)
+
     def is_on(self, network: Network) -> bool:
-        """Whether its tasks need *network*: they are attached to it, or published through it."""
+        """Whether its tasks need *network*: they are attached to it, or reached through it."""
         if network.spec.ingress:
-            return any(port.mode is PublishMode.INGRESS for port in self.ports)
+            return self.is_published or needs_proxy_address(self.spec.labels, self.spec.task)
         return any(attachment.target == network.id for attachment in self.spec.task.networks)
+
+
+def needs_proxy_address(labels: Mapping[str, str], template: TaskTemplate) -> bool:
+    """Whether a task of a service with *labels* is on the ingress network for the proxies' sake."""
+    return is_routed(labels) and not template.network_mode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -656,6 +670,25 @@ class FloatingIp:
     updated_at: float = 0.0
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Proxy:
+    """The ingress or the function gateway is enabled, with these settings (proxies.py)."""
+
+    table: ClassVar[Table] = Table.PROXY
+
+    id: str  # which of the two
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    node_label: str = ""  # KEY or KEY=VALUE of the nodes that run it; "": all do
+    listen: str = ""
+    listen_tls: str = ""
+    trusted: tuple[str, ...] = ()  # subnets of other proxies, whose X-Forwarded-For counts
+    access_log: bool = False
+    timeout: float = 0.0  # of a function's call
+    callbacks: tuple[str, ...] = ()  # hosts that callbacks may go to although they are local
+
+
 Object: TypeAlias = (
     Cluster
     | Node
@@ -672,5 +705,6 @@ Object: TypeAlias = (
     | Binding
     | BackupSchedule
     | FloatingIp
+    | Proxy
     | ReplicatedVolume
 )

@@ -302,6 +302,11 @@ class HostNetwork:
         return self._needs.sandboxes
 
     @property
+    def serving(self) -> Collection[str]:
+        """The tasks of this host that are ready."""
+        return self._needs.serving
+
+    @property
     def node(self) -> NodeId:
         """This host's node in its cluster; "" outside of one."""
         return self._needs.own

@@ -12,9 +12,7 @@ from pathlib import Path
 
 import trio
 
-from overlay.netlink import read_addresses
 from overlay.netns import run_in_netns
-from overlay.rtnetlink import NetlinkSocket
 from overlay.sockets import read_listeners
 from overlay.topology import Protocol
 
@@ -48,18 +46,6 @@ async def bound_addresses(pid: int, port: int) -> list[str]:
         found = (one.listener for one in read_listeners(ipv6=True))
         at_port = (one for one in found if one.protocol is Protocol.TCP and one.port == port)
         return [str(one.address) for one in at_port if one.address]
-
-    return await trio.to_thread.run_sync(run_in_netns, Path(f"/proc/{pid}/ns/net"), read)
-
-
-async def own_addresses(pid: int) -> list[str]:
-    """Return the addresses at which others reach *pid*, the IPv4 ones first. Raises OSError."""
-
-    def read() -> list[str]:
-        with NetlinkSocket() as sock:
-            families = socket.AF_INET, socket.AF_INET6
-            found = [one[2] for family in families for one in read_addresses(sock, family)]
-        return [str(one) for one in found if not (one.is_loopback or one.is_link_local)]
 
     return await trio.to_thread.run_sync(run_in_netns, Path(f"/proc/{pid}/ns/net"), read)
 

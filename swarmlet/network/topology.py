@@ -93,6 +93,8 @@ from swarmlet.util.unusable import UnusableTemplate
 
 #: For one name: every node of a network works out those of all its tasks.
 WORK_MAX = 10_000
+#: On the ingress network, of a task that was running before it got its address there.
+LATE_INTERFACE = "ingress0"
 
 
 def host_names(
@@ -436,7 +438,7 @@ def _sandbox(
             network=NetworkId(endpoint.network),
             address=ip(endpoint.address),
             mac=endpoint.mac,
-            interface=f"eth{position}",
+            interface=LATE_INTERFACE if endpoint.is_late else f"eth{position}",
             address_ipv6=ipv6_of(
                 networks[endpoint.network], ip(endpoint.address), endpoint.address_ipv6
             )
@@ -454,7 +456,7 @@ def _sandbox(
             address=gateway[offset],
             mac=mac_of(gateway[offset]),
             address_ipv6=way_out_6(attachments, gateway, offset),
-            interface=f"eth{len(attachments)}",
+            interface=f"eth{sum(not endpoint.is_late for endpoint in attached)}",
         )
     limits = task.template.limits
     return Sandbox(

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.addons.ingress.routes import LABEL as ROUTES
 from swarmlet.client.sync import Client, Refused
 from swarmlet.fields.errors import SpecError
+from swarmlet.model.routes import LABEL as ROUTES
 from swarmlet.stack.checks import DeployError
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.document import Findings

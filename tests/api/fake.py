@@ -38,7 +38,7 @@ from swarmlet.daemon.events import EventBus
 from swarmlet.engine.engine import Engine
 from swarmlet.engine.spec import config_in
 from swarmlet.engine.tasks import TaskController, TaskDetails
-from swarmlet.http.exchange import Peer
+from swarmlet.http.exchange import ApiError, Peer
 from swarmlet.http.serving import serve_stream
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
@@ -223,6 +223,19 @@ def engine_of(folder: Path, supervisor: Any, images: ImageStore) -> Engine:
     )
 
 
+class NoProxies:
+    """Of a node that runs neither the ingress nor the gateway."""
+
+    def state_of(self, name: str) -> tuple[None, None]:
+        return None, None
+
+    def table(self, *, with_secrets: bool) -> Any:
+        raise ApiError(503, "this node does not know the routes")
+
+    def follow(self, name: str, *, with_secrets: bool) -> Any:
+        return self.table(with_secrets=with_secrets)
+
+
 class FakeSharing:
     """No other node has an image."""
 
@@ -260,6 +273,7 @@ class FakeNode:
         self.events = EventBus(Boundary(fake.folder))
         self.gossip_state, self.recovery = fake.gossip_state, fake.recovery
         self.sharing = FakeSharing()
+        self.proxies = NoProxies()
         self.run_on(FakeSupervisor(self._folder / "logs"))
 
     def run_on(self, supervisor: Any) -> None:

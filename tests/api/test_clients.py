@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.client.asyncclient import Connector, Daemon
+from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import Refused
 from swarmlet.http import connections
 from swarmlet.http.connections import (
@@ -105,11 +105,10 @@ async def test_connections_to_containers_do_not_keep_commands_out(
     for name, most in (("CLIENTS_MAX", 2), ("ROOM_FOR_ROOT", 0), ("TUNNELS_MAX", 3)):
         monkeypatch.setattr(connections, name, most)
     daemon = Daemon(str(await nursery.start(serve, tmp_path / "s.sock", respond)))
-    connector = Connector(daemon)
-    held = [await connector.connect("task", "node", 80) for _ in range(3)]
+    path = "/swarmlet/containers/task/connect"
+    held = [await daemon.upgrade(path, port=80) for _ in range(3)]
     with pytest.raises(Refused, match="too many connections to containers"):
-        await connector.connect("task", "node", 80)
-    assert not connector.avoids("node")
+        await daemon.upgrade(path, port=80)
     assert await daemon.ask("GET", "/info") == "well"
     for stream in held:
         await stream.aclose()

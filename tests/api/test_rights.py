@@ -101,6 +101,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
     assert by_right[Right.PUBLIC] == ["GET /_ping", "GET /swarmlet/epoch", "GET /version"]
     assert by_right[Right.HOST] == [
         "GET /swarmlet/recovery",
+        "GET /swarmlet/routes",
         "POST /swarm/init",
         "POST /swarm/join",
         "POST /swarm/leave",
@@ -108,6 +109,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "POST /swarmlet/backup",
         "POST /swarmlet/recovery",
         "POST /swarmlet/restore",
+        "POST /swarmlet/routes/follow",
     ]
     assert by_right[Right.READ] == [
         "GET /configs",
@@ -134,6 +136,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
     assert by_right[Right.OWN] == [
         "DELETE /swarmlet/endpoints",
         "DELETE /swarmlet/registry/{name...}",
+        "POST /swarmlet/functions/{id}/scale",
         "PUT /swarmlet/endpoints/{container}",
         "PUT /swarmlet/registry/{name...}",
     ]
@@ -144,6 +147,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "DELETE /services/{id}",
         "DELETE /swarmlet/backup/schedule",
         "DELETE /swarmlet/floating-ips/{address}",
+        "DELETE /swarmlet/proxies/{name}",
         "DELETE /swarmlet/replicated-volumes/{name}",
         "DELETE /swarmlet/tokens/{id}",
         "GET /services/{id}/logs",
@@ -151,6 +155,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /swarm/unlockkey",
         "GET /swarmlet/backup/schedule",
         "GET /swarmlet/certificates",
+        "GET /swarmlet/proxies/{name}",
         "GET /swarmlet/tokens",
         "GET /tasks/{id}/logs",
         "POST /configs/create",
@@ -169,6 +174,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "POST /swarmlet/check/service",
         "POST /swarmlet/check/volumes",
         "POST /swarmlet/floating-ips",
+        "POST /swarmlet/proxies/{name}",
         "POST /swarmlet/replicated-volumes",
         "POST /swarmlet/replicated-volumes/{name}/hold",
         "POST /swarmlet/replicated-volumes/{name}/move",

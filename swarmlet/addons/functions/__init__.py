@@ -4,12 +4,12 @@ The problem. A function is used now and then, and should cost nothing in between
 must not notice. People have OpenFaaS's tools for it, and its images.
 
 The life of a call
-    1. gateway.py gets `POST /function/resize`. It is a program of its own, `swarmlet function
-       serve`, and a client of the daemon beside it: the daemon is as small without functions.
+    1. gateway.py gets `POST /function/resize`. It is a program of its own (`swarmlet function
+       enable` or `serve`), and a client of the daemon: that is as small without functions.
     2. invoker.py knows the function's tasks, or asks the leader. If there is none it has one made,
        and waits until it listens.
-    3. The daemon of the task's node connects the call to it (api/containers/portforward.py).
-       No port is published, and nobody waits until the load balancers know of the task.
+    3. invocation.py relays the call to the task's address on the ingress network, with the same
+       proxy as the ingress has (addons/proxy). No port is published.
     4. scaling.py (pure) says from the calls at the same time how many tasks there should be.
 
 The life of an asynchronous call
@@ -21,7 +21,8 @@ What always holds
     - No callback goes to the gateway's own host unless the operator allows it (callbacks.py).
     - A function is a service with a label (spec.py, pure); what is to be remembered is in its
       labels and in the swarm's configs. A lost gateway costs the calls on their way, nothing else.
-    - Several gateways serve the same functions, one on each manager for instance.
+    - Several gateways serve the same functions. One on a worker calls and scales them, but has
+      neither /system nor the queue, since a worker may change nothing else in the swarm.
     - A function that never answers, ends or sends without end costs its callers their time limit,
       and leaves room for the calls of other functions.
 """

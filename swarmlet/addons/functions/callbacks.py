@@ -58,7 +58,7 @@ async def callback_addresses(allowed: Collection[str], origin: Origin) -> list[s
                 raise CallFailed(
                     400,
                     f"callbacks do not go to {host}, which is the gateway's own host or link-local;"
-                    f" `swarmlet function serve --allow-callback {host}:{origin.port}` allows it",
+                    f" the gateway's `--allow-callback {host}:{origin.port}` allows it",
                 )
     return addresses
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from swarmlet.client.sync import ClientError
-from swarmlet.http.upstream import Broken
 
 
 class CallFailed(Exception):
@@ -12,10 +11,8 @@ class CallFailed(Exception):
         self.status = status
 
 
-def why_failed(function: str, exc: CallFailed | ClientError | Broken) -> tuple[int, str]:
+def why_failed(function: str, exc: CallFailed | ClientError) -> tuple[int, str]:
     """Return the status and the text for the caller of *function*."""
     if isinstance(exc, CallFailed):
         return exc.status, str(exc)
-    if isinstance(exc, ClientError):
-        return 503, f"function {function} cannot be reached: {exc}"
-    return 502, f"function {function} ended before it answered; see `swarmlet function logs`"
+    return 503, f"function {function} cannot be reached: {exc}"

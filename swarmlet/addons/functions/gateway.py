@@ -3,62 +3,85 @@
 /system/…              functions, secrets, logs: for the operator
 /function/NAME         a call; what follows the name, and the query, are the function's
 /async-function/NAME   the same later: 202 at once, and the answer goes to X-Callback-Url
-/healthz               200 when the swarm can be asked
+/healthz               200 when it knows the functions
 """
 
 from __future__ import annotations
 
-import ipaddress
 import logging
 import os
 import platform
+import re
 import secrets
-import signal
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 from functools import partial
-from ipaddress import IPv4Network, IPv6Network, ip_address
 from urllib.parse import unquote
 
 import trio
 
 from swarmlet import VERSION
-from swarmlet.addons.functions.errors import CallFailed, why_failed
+from swarmlet.addons.functions.errors import CallFailed
+from swarmlet.addons.functions.invocation import Invocation
 from swarmlet.addons.functions.invoker import Calls
 from swarmlet.addons.functions.queue import BODY_BYTES_MAX, Queue, Waiting
 from swarmlet.addons.functions.spec import NAMESPACE
 from swarmlet.addons.functions.system import Administration
+from swarmlet.addons.proxy import program
+from swarmlet.addons.proxy.bridge import Waiter, to_headers
+from swarmlet.addons.proxy.exchange import Exchange, Fields
+from swarmlet.addons.proxy.forwarded import forwarded_fields, parse_networks
+from swarmlet.addons.proxy.loop import Loop
+from swarmlet.addons.proxy.relay import Room
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError, Refused
 from swarmlet.docker.localauth import GATEWAY_PASSWORD, NONCE, PROOF, beside_socket, gateway_proof
 from swarmlet.fields.errors import SpecError
 from swarmlet.http.basicauth import has_login
-from swarmlet.http.connections import CLIENTS_PER_USER_MAX
 from swarmlet.http.exchange import (
     Answer,
     ApiError,
-    Begin,
     Headers,
-    Relayed,
     Request,
     Response,
-    Send,
+    Upgraded,
     json_response,
 )
-from swarmlet.http.listeners import serve_http
-from swarmlet.http.reverseproxy import Room, relay
-from swarmlet.http.upstream import Broken, end_to_end
-from swarmlet.util.waiting import leaf_of, run_program
+from swarmlet.model import Proxy
+from swarmlet.util.waiting import run_program
 
 logger = logging.getLogger(__name__)
 
 #: The user of /system, as OpenFaaS names it.
 USER = "admin"
-#: Under way at a time. All may come from one address, and each has a connection to the daemon.
-CALLS_MAX = CLIENTS_PER_USER_MAX - 40
+#: What a service may be called. A name goes into the path of calls to the daemon.
+NAME = re.compile(r"[A-Za-z0-9][-\w]{0,127}", re.ASCII)
+#: Under way at a time.
+CALLS_MAX = 4096
 TEXT = (("Content-Type", "text/plain; charset=utf-8"),)
-#: What only a proxy may say about a caller, beside all headers that begin with X-Forwarded-.
-OF_PROXIES = ("forwarded", "x-real-ip")
+
+
+class _Call(Invocation):
+    """One whose caller waits for the answer. It has its place in *room* already."""
+
+    def __init__(
+        self, calls: Calls, room: Room, exchange: Exchange, name: str, target: bytes, fields: Fields
+    ) -> None:
+        self._room, self._began_at = room, time.time()
+        self._id = exchange.value(b"x-call-id") or secrets.token_hex(16).encode()
+        super().__init__(calls, exchange, name, target, [*fields, (b"X-Call-Id", self._id)])
+
+    def answering(self, fields: Fields) -> None:
+        super().answering(fields)
+        fields += (
+            (b"X-Call-Id", self._id),
+            (b"X-Start-Time", b"%d" % (self._began_at * 1e9)),
+            (b"X-Duration-Seconds", b"%.6f" % (time.time() - self._began_at)),
+        )
+
+    def ended(self) -> None:
+        super().ended()
+        self._room.leave(self.name)
 
 
 class Gateway:
@@ -68,101 +91,69 @@ class Gateway:
         password: Is needed for /system.
         proves: Whether to show clients that it has the password. Only for a generated one: the
             proof would let a stranger guess a weak one offline.
-        proxies: Callers whose X-Forwarded-For is believed.
-        callbacks: Hosts that callbacks may go to although they are local.
     """
 
     def __init__(
-        self,
-        daemon: Daemon,
-        *,
-        seconds: float,
-        password: str,
-        proves: bool = False,
-        proxies: Collection[IPv4Network | IPv6Network] = (),
-        callbacks: Collection[str] = (),
+        self, loop: Loop, daemon: Daemon, settings: Proxy, *, password: str, proves: bool = False
     ) -> None:
         assert password
-        self._proves = proves
-        self._proxies = proxies
-        self._port = 0
-        self._daemon = daemon
-        self._password = password
-        self._calls = Calls(daemon, seconds)
+        self._loop, self._password, self._proves = loop, password, proves
+        self._trusted = parse_networks(settings.trusted)
+        self.calls = Calls(loop, daemon, settings.timeout)
         self._room = Room(CALLS_MAX)  # the queue has its own bounds
-        self._queue = Queue(daemon, self._calls, callbacks)
-        self._administration = Administration(daemon, self._calls)
+        self._queue = Queue(daemon, self.calls, [host.lower() for host in settings.callbacks])
+        self._administration = Administration(daemon, self.calls)
 
-    async def run(
-        self,
-        host: str,
-        port: int,
-        *,
-        task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
-    ) -> None:
-        """Serve until cancelled; started() returns the port. Raises OSError."""
+    async def run(self) -> None:
+        """Scale the functions and work on the queue, until cancelled."""
         async with trio.open_nursery() as nursery:
-            serve = partial(serve_http, host, port, self.respond)
-            self._port = await nursery.start(serve)
-            task_status.started(self._port)
-            nursery.start_soon(self._calls.keep_sizes)
+            nursery.start_soon(self.calls.keep_sizes)
             nursery.start_soon(self._queue.work)
 
-    async def respond(self, request: Request) -> Answer | Relayed:
-        return await _or_refusal(request, self._respond)
+    def handle(self, exchange: Exchange) -> None:
+        kind, name, target = _split(exchange.target)
+        if kind != "function":
+            Waiter(self._loop, exchange, self._answer)
+            return
+        try:
+            name = _name_of(name)
+            if why := self._room.enter(name):
+                raise CallFailed(429, why)
+        except CallFailed as exc:
+            exchange.refuse(exc.status, str(exc))
+            return
+        exchange.upgrade = b""  # a call has a time limit, which a tunnel would not keep
+        _Call(self.calls, self._room, exchange, name, target, self._forwarded(exchange)).begin()
 
-    async def _respond(self, request: Request) -> Answer | Relayed:
-        _, kind, *rest = (*request.path.split("/", 3), "")
-        match kind:
-            case "function" | "async-function" if rest[0]:
-                name = _name_of(unquote(rest[0]))
-                _, mark, query = request.target.partition("?")
-                target = f"/{rest[1] if len(rest) > 1 else ''}{mark}{query}"
-                if kind == "async-function":
-                    return await self._call_later(request, name, target)
-                return Relayed(partial(_or_refusal, request, self._call, name, target))
-            case "healthz":
-                await self._calls.check_manager()
+    async def _answer(self, waiter: Waiter) -> None:
+        answer = await _or_refusal(waiter.request, self._respond, waiter.exchange)
+        assert not isinstance(answer, Upgraded)
+        await waiter.answer(answer)
+
+    async def _respond(self, request: Request, exchange: Exchange) -> Answer:
+        kind, name, target = _split(exchange.target)
+        if kind == "async-function":
+            headers = to_headers(self._forwarded(exchange))
+            return await self._call_later(request, _name_of(name), target.decode(), headers)
+        match request.path.split("/"):
+            case [_, "healthz", *_]:
+                await self.calls.check_informed()
                 return Response(200, b"OK", TEXT)
-            case "system":
-                return await self._administer(request)
+            case [_, "system", *_]:
+                return await self._administer(request, exchange.client.port)
         return _refusal(404, f"page not found: {request.path[:100]}")
 
     # Functions.
 
-    async def _call(self, request: Request, name: str, target: str, begin: Begin) -> None:
-        """Have the function answer; the answer goes on as it comes. Raises CallFailed."""
-        id_ = request.headers.get("x-call-id") or secrets.token_hex(16)
-        began = time.time()
-
-        async def begin_timed(status: int, headers: Headers) -> Send:
-            own = (
-                ("X-Call-Id", id_),
-                ("X-Start-Time", str(int(began * 1e9))),
-                ("X-Duration-Seconds", f"{time.time() - began:.6f}"),
-            )
-            return await begin(status, (*headers, *own))
-
-        headers = (*self._forwarded(request), ("X-Call-Id", id_))
-        if why := self._room.why_full(name):
-            raise CallFailed(429, why)
-        with self._room.taken(name), trio.move_on_after(self._calls.seconds):
-            try:
-                async with self._calls.reach(name) as upstream:
-                    await relay(request, upstream, begin_timed, target=target, headers=headers)
-            except Broken as exc:
-                raise CallFailed(*why_failed(name, exc)) from None
-            return
-        raise CallFailed(504, f"function {name} did not answer within {self._calls.seconds:g} s")
-
-    async def _call_later(self, request: Request, name: str, target: str) -> Answer:
+    async def _call_later(
+        self, request: Request, name: str, target: str, headers: Headers
+    ) -> Answer:
         if request.method != "POST":
             raise ApiError(405, "an asynchronous call is a POST")
         if callback := request.headers.get("x-callback-url", ""):
             await self._queue.callbacks.check(callback)
-        await self._calls.look(self._calls.function(name))
+        await self.calls.look(self.calls.function(name))
         body = await request.body.read(BODY_BYTES_MAX)
-        headers = self._forwarded(request)
         if given := request.headers.get("x-call-id"):
             if not given.isascii():
                 raise ApiError(400, "X-Call-Id: must be ASCII")
@@ -170,25 +161,18 @@ class Gateway:
         id_ = await self._queue.add(Waiting(name, "POST", target, headers, body, callback))
         return Response(202, b"", (("X-Call-Id", id_), *TEXT))
 
-    def _forwarded(self, request: Request) -> Headers:
-        """The call's headers without its id, and who asked. Only a trusted proxy may say that."""
-        kept = [line for line in end_to_end(request.lines) if line[0].lower() != "x-call-id"]
-        if not any(ip_address(request.address) in network for network in self._proxies):
-            kept = [line for line in kept if not _is_of_proxies(line[0])]
-        names = {name.lower() for name, _ in kept}
-        told = (
-            ("X-Forwarded-For", request.address),
-            ("X-Forwarded-Host", request.headers.get("host", "")),
-        )
-        return (*kept, *(line for line in told if line[0].lower() not in names))
+    def _forwarded(self, exchange: Exchange) -> Fields:
+        """The call's header fields without its id, and who asked."""
+        fields = forwarded_fields(exchange, self._trusted)
+        return [field for field in fields if field[0].lower() != b"x-call-id"]
 
     # The operator's.
 
-    async def _administer(self, request: Request) -> Answer:
+    async def _administer(self, request: Request, port: int) -> Answer:
         if "origin" in request.headers:
             raise ApiError(403, "web pages may call functions, and nothing else here")
         if not has_login(request, USER, self._password):
-            return self._unauthorized(request)
+            return self._unauthorized(request, port)
         path = request.path.removeprefix("/system/")
         match request.method, path:
             case "GET", "info":
@@ -198,12 +182,13 @@ class Gateway:
                 return json_response(document)
             case "GET", "namespaces":
                 return json_response([NAMESPACE])
+        await self.calls.check_manager()
         return await self._administration.respond(request, path)
 
-    def _unauthorized(self, request: Request) -> Response:
+    def _unauthorized(self, request: Request, port: int) -> Response:
         headers: Headers = (("WWW-Authenticate", 'Basic realm="Restricted"'), *TEXT)
         if self._proves and (nonce := request.headers.get(NONCE.lower())):
-            headers += ((PROOF, gateway_proof(self._password, nonce, request.address, self._port)),)
+            headers += ((PROOF, gateway_proof(self._password, nonce, request.address, port)),)
         return Response(401, b"invalid credentials\n", headers)
 
 
@@ -212,13 +197,19 @@ def _name_of(text: str) -> str:
     name, _, namespace = text.partition(".")
     if namespace not in ("", NAMESPACE):
         raise CallFailed(404, f"there is no namespace {namespace[:60]!r}; leave it out")
+    if not NAME.fullmatch(name):
+        text = f"there is no function {name[:70]}; `swarmlet function ls` lists them"
+        raise CallFailed(404, text)
     return name
 
 
-def _is_of_proxies(header: str) -> bool:
-    # A watchdog makes the same variable of X_Forwarded_For.
-    name = header.lower().replace("_", "-")
-    return name.startswith("x-forwarded-") or name in OF_PROXIES
+def _split(target: bytes) -> tuple[str, str, bytes]:
+    """Return the kind of call, the function's name, and the target for it; or no kind."""
+    path, mark, query = target.partition(b"?")
+    _, kind, name, rest, *_ = *path.split(b"/", 3), b"", b"", b""
+    if not name or kind not in (b"function", b"async-function"):
+        return "", "", b""
+    return kind.decode(), unquote(name), b"/" + rest + mark + query
 
 
 async def _or_refusal[T](
@@ -233,8 +224,6 @@ async def _or_refusal[T](
         return _refusal(400, str(exc))
     except ClientError as exc:
         return _refusal(503, str(exc))
-    except trio.BrokenResourceError:
-        raise  # the caller has left
     except Exception as exc:  # a bug, which one call may trigger, and others must not feel
         logger.error("call failed path=%s", request.path, exc_info=exc)
         return _refusal(500, f"{type(exc).__name__} in the gateway: see its log")
@@ -252,47 +241,25 @@ def _refusal(status: int, text: str) -> Response:
 DAEMON_SECONDS = 30.0
 
 
-def run(
-    host: str,
-    listen: str,
-    seconds: float,
-    password: str,
-    *,
-    proxies: Collection[str],
-    callbacks: Collection[str],
-) -> None:
-    """Serve at *listen* with the daemon at *host*, until SIGTERM. Raises ClientError.
+def run(host: str, settings: Proxy, password: str = "", *, supervised_as: str = "") -> None:
+    """Serve with the daemon at *host*, until SIGTERM. Raises ClientError.
 
     Without a *password* it has the one that was generated for this host.
     """
-    address, _, port = listen.rpartition(":")
-    address = address.strip("[]")
-    try:
-        if address != "localhost":
-            ipaddress.ip_address(address)
-        number = int(port)
-        if not 0 <= number <= 65_535:
-            raise ValueError
-    except ValueError:
-        text = f"--listen {listen}: is not ADDRESS:PORT, such as 127.0.0.1:8080"
-        raise ClientError(text) from None
-    try:
-        networks = [ipaddress.ip_network(proxy, strict=False) for proxy in proxies]
-    except ValueError as exc:
-        raise ClientError(f"--trusted-proxy: {exc}") from None
-    for callback in callbacks:
-        if "/" in callback:
-            raise ClientError(f"--allow-callback {callback}: is not HOST or HOST:PORT")
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    gateway = Gateway(
-        Daemon(host),
-        seconds=seconds,
-        password=password or _generated_password(host),
-        proves=not password,
-        proxies=networks,
-        callbacks=[callback.lower() for callback in callbacks],
-    )
-    run_program(_serve, gateway, address, number)
+    program.start_logging("gateway")
+    loop, daemon = Loop(), Daemon(host)
+    known = password or _generated_password(host)
+    gateway = Gateway(loop, daemon, settings, password=known, proves=not password)
+    serve = partial(program.serve, supervised_as=supervised_as)
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(loop.run)
+            nursery.start_soon(gateway.run)
+            await serve(daemon, settings, loop, gateway.calls.feed, gateway.handle)
+            nursery.cancel_scope.cancel()
+
+    run_program(main)
 
 
 def _generated_password(host: str) -> str:
@@ -310,20 +277,3 @@ def _generated_password(host: str) -> str:
         raise ClientError(f"{path} is empty; restart the daemon, or give --password-file")
     logging.getLogger(__name__).info("the password of the user admin is in %s", path)
     return password
-
-
-async def _serve(gateway: Gateway, address: str, port: int) -> None:
-    async with trio.open_nursery() as nursery:
-        try:
-            actual = await nursery.start(gateway.run, address, port)
-        except (OSError, ExceptionGroup) as exc:
-            failure = leaf_of(exc)
-            if not isinstance(failure, OSError):
-                raise
-            text = f"{address}:{port} cannot be listened on: {failure.strerror}"
-            raise ClientError(text) from None
-        print(f"functions are served at http://{address}:{actual}", flush=True)
-        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-            async for _ in signals:
-                nursery.cancel_scope.cancel()
-                return

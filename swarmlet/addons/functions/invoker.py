@@ -1,18 +1,18 @@
-"""Sends calls to a function's tasks, and scales the function to its calls.
+"""Finds a function's task for each call, and scales the function to its calls.
 
-What this gateway knows of a function is looked up again when it is called after the watch has seen
-a change, and when a task cannot be reached. It stays in use while no leader answers. A call that
-finds no task asks for one, and waits.
+A call goes straight to a task that the node's daemon has named as ready (addons/proxy/feed.py), and
+needs neither that daemon nor a leader for it. A call that finds none asks the leader for one, and
+waits. All calls that wait for one function share each look and each try.
 """
 
 from __future__ import annotations
 
 import copy
 import logging
+import math
+import socket
 import time
-from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Container
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
@@ -20,29 +20,24 @@ import trio
 
 from swarmlet.addons.functions.errors import CallFailed, why_failed
 from swarmlet.addons.functions.scaling import USED, Scaling, Used
-from swarmlet.addons.functions.spec import FUNCTION, replicas_of
-from swarmlet.client.asyncclient import Connector, Daemon
-from swarmlet.client.sync import ClientError, Refused
+from swarmlet.addons.functions.spec import replicas_of
+from swarmlet.addons.proxy.backends import Backend, Balancer
+from swarmlet.addons.proxy.feed import Feed, Table
+from swarmlet.addons.proxy.loop import Loop
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import ClientError, Refused, Unreachable
 from swarmlet.client.watch import Watch, expired
 from swarmlet.fields.errors import SpecError
-from swarmlet.http.reverseproxy import Pool
-from swarmlet.http.upstream import Upstream
-from swarmlet.util.records import dataclass
+from swarmlet.model.routes import FUNCTION, FUNCTION_PORT
 
 logger = logging.getLogger(__name__)
 
-#: Where a function listens, as OpenFaaS has it.
-PORT = 8080
-#: The fewest seconds between two looks at a function whose tasks answer, however much changes.
-FRESH_SECONDS = 2.0
-#: For the leader to say where they are now, before a call goes on with those.
-TIMEOUT_SECONDS = 1.0
 #: From one look at all functions to the next.
 LOOK_SECONDS = 5.0
 #: For a first task to come, with its image.
 START_SECONDS = 120.0
 #: From one look for a task that is on its way to the next: at first, and at most.
-STARTING_PAUSE, STARTING_PAUSE_MAX = 0.01, 1.0
+STARTING_PAUSE, STARTING_PAUSE_MAX = 0.005, 1.0
 #: Seconds that a call waits before it asks whether the last task has failed.
 DOUBT_SECONDS = 0.5
 #: What the error of a task begins with whose place is empty until the swarm tries again.
@@ -51,23 +46,10 @@ EMPTY_UNTIL = "tried again "
 LISTEN_SECONDS = 30.0
 #: That wait ends so long before the call's time is up, so that the caller learns the reason.
 REASON_SECONDS = 5.0
-#: From one try of a task that cannot be reached to the next, at least.
-REFUSED_PAUSE = 0.2
-#: For so long after it was not reached, a task is not the first choice of other calls.
-SHUN_SECONDS = 1.0
-#: Connections to one function that wait for a next call.
-IDLE_MAX = 32
+#: For a daemon that restarts, where a call needs it; and the pause between two tries.
+DAEMON_SECONDS, DAEMON_PAUSE = 10.0, 0.1
 #: To change a service that others change as well.
 TRIES = 3
-
-
-@dataclass(frozen=True, slots=True)
-class Place:
-    """A task that can be called, or soon can."""
-
-    task: str
-    node: str
-    runs: bool
 
 
 class Function:
@@ -77,16 +59,14 @@ class Function:
         self.name = name
         self.service: dict[str, Any] = {}
         self.scaling = Scaling()
-        self.tasks: dict[str, Place] = {}  # by id
-        self.calls: Counter[str] = Counter()  # on their way, by task; "" waits for one
-        self.idle = Pool[str](IDLE_MAX)  # by task
-        self.shunned: dict[str, float] = {}  # until when, by task
-        self.invocations = 0
+        self.in_flight = self.invocations = 0
         self.used = Used()
-        self.looked_at = -FRESH_SECONDS
-        self.changed = expired()  # since the last look at its service began
-        self.is_unanswered = False  # the last look: calls leave the next one to keep_sizes()
-        self._looking, self.changing = trio.Lock(), trio.Lock()
+        self.changing = trio.Lock()
+        #: A task that listens, though the swarm may not count it as ready yet.
+        self.listening: Backend | None = None
+        #: Since when its tasks that run have refused all connections, and why.
+        self.refusal: tuple[float, str] | None = None
+        self._looking = trio.Lock()
         self._shared_looks = 0
         self._failure: tuple[int, str] | None = None  # of the last of them
 
@@ -105,18 +85,6 @@ class Function:
                 raise CallFailed(*self._failure)
 
     @property
-    def is_stale(self) -> bool:
-        return self.changed.is_set() and trio.current_time() - self.looked_at >= FRESH_SECONDS
-
-    def expire(self) -> None:
-        """Have the next call look at it again."""
-        self.looked_at, self.changed = -FRESH_SECONDS, expired()
-
-    @property
-    def in_flight(self) -> int:
-        return self.calls.total()
-
-    @property
     def is_autoscaled(self) -> bool:
         """Whether the swarm chooses its size, which a gateway would only undo."""
         return bool((self.service["Spec"].get("Swarmlet") or {}).get("Autoscale"))
@@ -124,11 +92,6 @@ class Function:
     def count(self, calls: int) -> None:
         """There are so many *calls* now."""
         self.used = self.scaling.used_by(calls, time.time(), self.used)
-
-    def shun(self, task: str) -> None:
-        now = trio.current_time()
-        self.shunned = {one: until for one, until in self.shunned.items() if until > now}
-        self.shunned[task] = now + SHUN_SECONDS
 
     def first_size(self) -> int:
         """For a call that has found no task."""
@@ -140,153 +103,157 @@ class Function:
 
 
 class Calls:
-    """Reaches functions through *daemon*. A call may take *seconds* in all."""
+    """Reaches functions, and asks *daemon* about them. A call may take *seconds* in all."""
 
-    def __init__(self, daemon: Daemon, seconds: float) -> None:
-        self._daemon = daemon
-        self._connector = Connector(daemon)
+    def __init__(self, loop: Loop, daemon: Daemon, seconds: float) -> None:
+        self.loop, self._daemon = loop, daemon
+        self.feed = Feed(loop, self._take)
         self.seconds = seconds
         self.functions: dict[str, Function] = {}
+        self._ready: dict[str, Balancer] = {}  # for each function that the daemon has named
         self._more = trio.Event()
-        self._watch = Watch(daemon, "service", "task", "node")
+        self._watch = Watch(daemon, "service")
         self._services: list[dict[str, Any]] = []  # of all functions, as they were listed last
         self._changed = expired()  # since then
 
     def function(self, name: str) -> Function:
-        return self.functions.setdefault(name, Function(name))
+        if name not in self.functions:
+            self.functions[name] = Function(name)
+        return self.functions[name]
+
+    def _take(self, table: Table) -> None:
+        self._ready = {
+            service.name: Balancer(
+                [self.feed.backend(task, FUNCTION_PORT) for task in service.tasks if task.is_ready]
+            )
+            for service in table.services
+            if service.is_function
+        }
+        # Their labels are needed to scale them.
+        if any(not self.function(name).service for name in self._ready):
+            self._more.set()
 
     # One call.
 
-    @asynccontextmanager
-    async def reach(self, name: str) -> AsyncIterator[Upstream]:
-        """Within the block a task of the function can be asked. Raises CallFailed."""
+    def enter(self, name: str) -> Function:
+        """Count a call until leave()."""
         function = self.function(name)
-        function.calls[""] += 1
-        task = ""
-        try:
-            task, upstream = await self._connect(function)
-            function.invocations += 1
-            try:
-                yield upstream
-            finally:
-                await function.idle.give_back(task, upstream)
-        finally:
-            function.calls[task] -= 1
-            if not function.calls[task]:
-                del function.calls[task]
-            function.count(function.in_flight + 1)
-
-    async def _connect(self, function: Function) -> tuple[str, Upstream]:
-        """Return a task, to which the call is counted then, and a connection to it."""
-        refused: dict[str, float] = {}  # since when, by task
-        deadline = trio.current_time() + START_SECONDS
-        to_listen = max(LISTEN_SECONDS, min(self.seconds, START_SECONDS) - REASON_SECONDS)
-        while True:
-            now = trio.current_time()
-            if function.is_stale:
-                await self._refresh(function, refused)
+        function.in_flight += 1
+        if function.service:
             needed = function.scaling.needed(function.in_flight)
             if 0 < replicas_of(function.service) < needed and not function.is_autoscaled:
                 self._more.set()
-            calls = function.calls
-            await function.idle.close_old()
-            if not function.tasks:  # other calls change them: nothing waits from here to the choice
-                if now >= deadline:
-                    raise self._too_late(function)
-                await function.share(partial(self._wait_for_task, deadline=deadline))
-                continue
-            best = self._choose(function, refused)
-            if connected := function.idle.take(best):
-                calls[connected[0]] += 1
-                calls[""] -= 1
-                return connected
-            place = function.tasks[best[0]]
-            is_new = not place.runs and place.task not in refused
-            if is_new and now - function.looked_at > STARTING_PAUSE:
-                # It may have gone meanwhile, and only one that is there is waited for.
-                await function.share(self._look_at_tasks)
-                if place.task not in function.tasks:
-                    continue
-                place = function.tasks[place.task]
-            calls[place.task] += 1
-            calls[""] -= 1
-            looked_at = function.looked_at
-            try:
-                wait = 1 if place.task in refused or not place.runs else None
-                stream = await self._connector.connect(place.task, place.node, PORT, wait)
-            except BaseException as exc:
-                calls[place.task] -= 1
-                calls[""] += 1
-                if not isinstance(exc, ClientError):
-                    raise
-                if isinstance(exc, Refused) and exc.status == 429:
-                    raise CallFailed(429, str(exc)) from None
-                function.shun(place.task)
-                if place.runs or function.looked_at == looked_at:  # else another call has looked
-                    function.expire()
-                if place.task in refused:  # so were all others
-                    await trio.sleep_until(now + REFUSED_PAUSE)
-                since = refused.setdefault(place.task, now)
-                if place.runs and trio.current_time() - since >= to_listen:
-                    text = f"function {function.name} cannot be reached: {exc}"
-                    raise CallFailed(502, text) from None
-                if trio.current_time() >= deadline:
-                    raise self._too_late(function) from None
-                continue
-            return place.task, function.idle.open(place.task, stream)
+        return function
 
-    async def _refresh(self, function: Function, refused: Container[str]) -> None:
-        """Look again. Tasks run on without a leader, so one that is known will do meanwhile."""
-        if not any(place.runs and place.task not in refused for place in function.tasks.values()):
-            await function.share(self.look)
-        elif not function.is_unanswered:
-            try:
-                with trio.move_on_after(TIMEOUT_SECONDS):
-                    await function.share(self.look)
-                    return
-            except CallFailed as exc:
-                if exc.status == 404:
-                    raise
-            function.is_unanswered = True
+    def leave(self, function: Function) -> None:
+        function.count(function.in_flight)
+        function.in_flight -= 1
+        if not (function.in_flight or function.service or function.name in self._ready):
+            self.functions.pop(function.name, None)  # anybody can call any name
 
-    def _choose(self, function: Function, refused: Collection[str]) -> list[str]:
-        """Of the tasks that are most likely to answer at once, those with the fewest calls."""
-        now = trio.current_time()
-        # Calls that wait for several starts are to spread evenly, whichever has refused last.
-        last = refused or {task for task, until in function.shunned.items() if until > now}
+    def ready_task(self, function: Function) -> Backend | None:
+        balancer = self._ready.get(function.name)
+        return balancer.least_busy() if balancer is not None else None
 
-        def rank(place: Place) -> tuple[bool, bool, bool, int]:
-            is_avoided = self._connector.avoids(place.node)
-            return place.task in last, is_avoided, not place.runs, function.calls[place.task]
+    async def reach(self, function: Function, began: float) -> Backend:
+        """Wait for a task that takes the call which *began* then. Raises CallFailed."""
+        to_listen = max(LISTEN_SECONDS, min(self.seconds, START_SECONDS) - REASON_SECONDS)
+        while (backend := self.ready_task(function)) is None:
+            await function.share(partial(self._advance, began=began))
+            if function.listening is not None:
+                return function.listening
+            now = trio.current_time()
+            if function.refusal and now - max(began, function.refusal[0]) >= to_listen:
+                text = f"function {function.name} cannot be reached: {function.refusal[1]}"
+                raise CallFailed(502, text)
+            if now - began >= START_SECONDS:
+                text = f"function {function.name} has not started after {START_SECONDS:g} s"
+                raise CallFailed(503, f"{text}; see `swarmlet service ps {function.name}`")
+        return backend
 
-        ranks = {task: rank(place) for task, place in function.tasks.items()}
-        best = min(ranks.values())
-        return [task for task, its in ranks.items() if its == best]
+    async def _advance(self, function: Function, began: float) -> None:
+        """Have a first task made, or try those that started. Raises CallFailed, ClientError."""
+        function.listening, rung = None, self.feed.changed.rung
+        waited = trio.current_time() - began
+        try:
+            started = await self._find_started(function, waited)
+        except Unreachable:
+            if waited >= DAEMON_SECONDS:
+                raise
+            await trio.sleep(DAEMON_PAUSE)
+            return
+        backends = [
+            self.feed.backend(self.feed.tasks[task], FUNCTION_PORT)
+            for task in started
+            if task in self.feed.tasks
+        ]
+        if not backends:
+            function.refusal = None
+        async with trio.open_nursery() as nursery:
+            for backend in backends:
+                nursery.start_soon(self._try, function, backend, nursery.cancel_scope)
+        if function.listening is None:
+            with trio.move_on_after(min(max(STARTING_PAUSE, waited / 10), STARTING_PAUSE_MAX)):
+                await self.feed.changed.wait_beyond(rung)
 
-    async def _wait_for_task(self, function: Function, deadline: float) -> None:
-        """Have a first task made. Raises CallFailed with the reason when none can be."""
+    @staticmethod
+    async def _try(function: Function, backend: Backend, others: trio.CancelScope) -> None:
+        done = trio.Event()
+
+        def note(result: socket.socket | str) -> None:
+            if isinstance(result, str):
+                since = function.refusal[0] if function.refusal else math.inf
+                function.refusal = min(since, trio.current_time()), result
+            else:
+                backend.keep(result)
+                function.listening, function.refusal = backend, None
+                others.cancel()
+            done.set()
+
+        connecting = backend.connect(note)
+        try:
+            await done.wait()
+        finally:
+            connecting.close()
+
+    async def _find_started(self, function: Function, waited: float) -> list[str]:
+        """Return the tasks whose programs have started. Raises CallFailed if none will."""
+        await self.look(function)
         async with function.changing:
             if not replicas_of(function.service):
                 await self.scale(function, function.first_size)
-                await trio.sleep(STARTING_PAUSE)  # the leader has to place it first
-        reason = await self._look_at_tasks(function)
-        waited = START_SECONDS - (deadline - trio.current_time())
-        if not function.tasks and waited > DOUBT_SECONDS:
-            reason = reason or await self._last_failure(function)
-        if reason:
-            raise CallFailed(503, f"function {function.name} does not start: {reason}")
-        if not function.tasks:
-            await trio.sleep(min(max(STARTING_PAUSE, waited / 10), STARTING_PAUSE_MAX))
-
-    def _too_late(self, function: Function) -> CallFailed:
-        text = f"function {function.name} has not started after {START_SECONDS:g} s"
-        return CallFailed(503, f"{text}; see `swarmlet service ps {function.name}`")
+                return []
+        # One that ended and is started again later is wanted as `ready` meanwhile.
+        filters = {"service": [function.service["ID"]], "desired-state": ["running", "ready"]}
+        found = await self._daemon.ask("GET", "/tasks", brief=True, filters=filters)
+        coming = [
+            task
+            for task in found
+            if task.get("NodeID")
+            and task["DesiredState"] == "running"
+            # Beside one that runs it is a warning, of a full disk for instance.
+            and (task["Status"]["State"] == "running" or not task["Status"].get("Err"))
+        ]
+        if not coming:
+            reason = next(
+                (task["Status"]["Err"] for task in found if task["Status"].get("Err")), ""
+            )
+            if not reason and waited > DOUBT_SECONDS:
+                reason = await self._last_failure(function)
+            if reason:
+                raise CallFailed(503, f"function {function.name} does not start: {reason}")
+        return [task["ID"] for task in coming if task["Status"]["State"] in ("starting", "running")]
 
     # What there is.
 
     async def check_manager(self) -> None:
-        """Raises Refused on a worker, which knows the functions alone that have tasks there."""
+        """Raises Refused on a worker, which may call functions but not change them."""
         await self._daemon.ask("GET", "/swarm")
+
+    async def check_informed(self) -> None:
+        """Raises Refused on a worker that knows only the functions that have tasks there."""
+        if self.feed.table is None:
+            await self.check_manager()
 
     async def find_service(self, name: str) -> dict[str, Any]:
         """Return the service *name*; {} if there is none. Raises ClientError."""
@@ -295,7 +262,7 @@ class Calls:
         except Refused as exc:
             if exc.status not in (400, 404):  # 400: several ids begin so
                 raise
-            await self.check_manager()
+            await self.check_informed()
             return {}
         # The daemon also takes the beginning of an id.
         is_meant = (
@@ -304,19 +271,13 @@ class Calls:
         return service if is_meant else {}
 
     async def look(self, function: Function) -> None:
-        """Learn the function's size, labels and tasks. Raises CallFailed."""
-        changed = self._watch.mark()
+        """Learn the function's size and labels. Raises CallFailed."""
         service = await self.find_service(function.name)
         if FUNCTION not in (service.get("Spec", {}).get("Labels") or {}):
             self.functions.pop(function.name, None)
             text = f"there is no function {function.name[:70]}; `swarmlet function ls` lists them"
             raise CallFailed(404, text)
         self._learn(function, service)
-        if replicas_of(service):
-            await self._look_at_tasks(function)
-        else:
-            function.tasks = {}
-        function.looked_at, function.changed = trio.current_time(), changed
 
     def _learn(self, function: Function, service: dict[str, Any]) -> None:
         function.service = service
@@ -329,23 +290,11 @@ class Calls:
         if function.in_flight:  # they count, whatever another gateway has said
             function.count(function.in_flight)
 
-    async def _look_at_tasks(self, function: Function) -> str:
-        """Learn where the tasks are. Return why there is none, if that is known."""
-        # One that ended and is started again later is wanted as `ready` meanwhile.
-        filters = {"service": [function.service["ID"]], "desired-state": ["running", "ready"]}
+    async def running(self, function: Function) -> int:
+        """Return how many of its tasks run. Raises ClientError."""
+        filters = {"service": [function.service["ID"]], "desired-state": ["running"]}
         found = await self._daemon.ask("GET", "/tasks", brief=True, filters=filters)
-        function.tasks = {
-            task["ID"]: Place(task["ID"], task["NodeID"], task["Status"]["State"] == "running")
-            for task in found
-            if task.get("NodeID")
-            and task["DesiredState"] == "running"
-            # Beside one that runs it is a warning, of a full disk for instance.
-            and (task["Status"]["State"] == "running" or not task["Status"].get("Err"))
-        }
-        if function.tasks:  # else its service may have gone, which only look() finds out
-            function.looked_at = trio.current_time()
-            return ""
-        return next((task["Status"]["Err"] for task in found if task["Status"].get("Err")), "")
+        return sum(task["Status"]["State"] == "running" for task in found)
 
     async def _last_failure(self, function: Function) -> str:
         """Return why there is none while the swarm waits before it makes another."""
@@ -369,13 +318,16 @@ class Calls:
             spec["Labels"][USED] = function.used.write()
             return spec
 
-        service = await self.update(function.service, resized, queryRegistry=False, autoscaled=True)
+        service = await self.update(function.service, resized, "/swarmlet/functions/{}/scale")
         self._learn(function, service)
-        function.expire()  # it has another version now
         logger.info("function scaled name=%s replicas=%d", function.name, replicas_of(service))
 
     async def update(
-        self, service: dict[str, Any], spec_for: Callable[[dict[str, Any]], Any], **query: Any
+        self,
+        service: dict[str, Any],
+        spec_for: Callable[[dict[str, Any]], Any],
+        target: str = "/services/{}/update",
+        **query: Any,
     ) -> dict[str, Any]:
         """Give *service* a new spec, and return it with that. Raises ClientError.
 
@@ -385,7 +337,9 @@ class Calls:
         for tries_left in reversed(range(TRIES)):
             spec, version = spec_for(service), service["Version"]["Index"]
             try:
-                await self._daemon.ask("POST", f"{path}/update", spec, version=version, **query)
+                await self._daemon.ask(
+                    "POST", target.format(service["ID"]), spec, version=version, **query
+                )
                 break
             except Refused as exc:
                 if not (tries_left and exc.is_overtaken):
@@ -410,8 +364,6 @@ class Calls:
             self._more = trio.Event()
 
     async def _adjust_all(self) -> None:
-        for function in tuple(self.functions.values()):  # also those that were removed
-            await function.idle.close_old()
         if self._changed.is_set():
             changed, filters = self._watch.mark(), {"label": [FUNCTION]}
             self._services = await self._daemon.ask("GET", "/services", filters=filters)
@@ -421,9 +373,6 @@ class Calls:
             function = self.function(name)
             try:
                 self._learn(function, service)
-                if function.is_unanswered:
-                    await self._look_at_tasks(function)
-                    function.is_unanswered = False
                 if not function.is_autoscaled:
                     await self._adjust(function)
             except ClientError as exc:

@@ -35,14 +35,15 @@ import msgpack
 import trio
 
 from swarmlet.addons.functions.callbacks import CALLBACK_SECONDS, Callbacks, Outcome
-from swarmlet.addons.functions.errors import CallFailed, why_failed
+from swarmlet.addons.functions.errors import CallFailed
+from swarmlet.addons.functions.invocation import answer_of
 from swarmlet.addons.functions.invoker import Calls
 from swarmlet.addons.functions.spec import Retrying, annotations_of
+from swarmlet.addons.proxy.bridge import OwnRequest
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError, Refused
 from swarmlet.fields.errors import SpecError
-from swarmlet.http.exchange import Body, Headers, values_of
-from swarmlet.http.upstream import Broken
+from swarmlet.http.exchange import ApiError, Headers, values_of
 from swarmlet.util.numerals import is_number
 from swarmlet.util.records import dataclass
 
@@ -317,28 +318,16 @@ class Queue:
 
     async def _ask(self, call: Waiting, id_: str) -> tuple[int, Headers, bytes]:
         """Return status, headers and body of the function's answer, or why there is none."""
-        text = f"function {call.function} did not answer within {self._calls.seconds:g} s"
-        status, body = 504, b""
         headers = call.headers if call.given_id else (*call.headers, ("X-Call-Id", id_))
-        with trio.move_on_after(self._calls.seconds):
-            try:
-                async with self._calls.reach(call.function) as upstream:
-                    head = await upstream.request(
-                        call.method,
-                        call.target,
-                        headers=headers,
-                        body=Body.of(call.body),
-                        length=len(call.body),
-                    )
-                    while piece := await upstream.receive():
-                        body += piece
-                        if len(body) > ANSWER_BYTES_MAX:
-                            text = f"its answer has more than {ANSWER_BYTES_MAX} bytes"
-                            return 413, (), text.encode()
-                    return head.status, head.headers, body
-            except (CallFailed, ClientError, Broken) as exc:
-                status, text = why_failed(call.function, exc)
-        return status, (), text.encode()
+        try:
+            answer = await answer_of(
+                self._calls,
+                call.function,
+                OwnRequest(call.method, call.target, headers, call.body, ANSWER_BYTES_MAX),
+            )
+        except ApiError as exc:
+            return exc.status, (), str(exc).encode()
+        return answer.status, answer.headers, answer.body
 
 
 def _lease_name(config: str) -> str:

@@ -20,13 +20,14 @@ from collections.abc import Mapping
 
 from swarmlet.docker.parsing import NANOSECONDS
 from swarmlet.fields.errors import SpecError
+from swarmlet.model.routes import FUNCTION_REPLICAS_MAX, FUNCTION_USED
 from swarmlet.util.numerals import parse_duration
 from swarmlet.util.records import dataclass
 
 PREFIX = "com.openfaas.scale."
 #: A Used in the order of its fields: `3 1790000000 1790000100`.
-USED = "com.openfaas.scale.used"
-REPLICAS_MAX = 1000
+USED = FUNCTION_USED
+REPLICAS_MAX = FUNCTION_REPLICAS_MAX
 TARGET_MAX = 1_000_000
 #: Seconds for which tasks beyond the need are kept: the next calls may follow soon.
 KEEP_SECONDS = 300.0

@@ -15,6 +15,7 @@ from swarmlet.docker.parsing import NANOSECONDS, parse_cpus
 from swarmlet.docker.units import parse_size
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
+from swarmlet.model.routes import FUNCTION
 from swarmlet.util.numerals import parse_duration
 from swarmlet.util.records import dataclass
 
@@ -74,8 +75,6 @@ def _seconds(words: Mapping[str, str], name: str, default: float) -> float:
     return parse_duration(words[name]) / NANOSECONDS if name in words else default
 
 
-#: The label that makes a service a function; its value is the function's name.
-FUNCTION = "com.openfaas.function"
 #: The label of a secret that is meant for functions, and its value.
 OWNER, OPENFAAS = "com.openfaas.owner", "openfaas"
 #: Before the name of an annotation, which is a label here.

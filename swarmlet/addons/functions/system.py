@@ -14,7 +14,6 @@ from swarmlet.addons.functions.errors import CallFailed
 from swarmlet.addons.functions.invoker import Calls
 from swarmlet.addons.functions.scaling import REPLICAS_MAX, USED, Scaling, Used
 from swarmlet.addons.functions.spec import (
-    FUNCTION,
     NAMESPACE,
     OPENFAAS,
     OWNER,
@@ -36,6 +35,7 @@ from swarmlet.http.exchange import (
     Streamed,
     json_response,
 )
+from swarmlet.model.routes import FUNCTION
 
 TASK_ID = "com.docker.swarm.task.id"
 
@@ -70,7 +70,6 @@ class Administration:
         raise ApiError(404, f"page not found: {request.method} {request.path[:100]}")
 
     async def _list(self) -> Answer:
-        await self._calls.check_manager()
         services = await self._daemon.ask(
             "GET", "/services", filters={"label": [FUNCTION]}, status=True
         )
@@ -83,7 +82,7 @@ class Administration:
     async def _describe(self, name: str) -> dict[str, Any]:
         function = self._calls.function(name)
         await self._calls.look(function)
-        return self._write(function.service, sum(p.runs for p in function.tasks.values()))
+        return self._write(function.service, await self._calls.running(function))
 
     async def _deploy(self, request: Request) -> Answer:
         """POST makes a function or, as `faas-cli` expects, replaces it; PUT only replaces it."""

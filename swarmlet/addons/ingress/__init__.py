@@ -1,14 +1,16 @@
 """Ingress: one port for many services, by the host and the path that a request names.
 
 The published ports of the mesh know addresses alone. Web pages share port 80, so something has to
-read the request: `swarmlet ingress serve`, a program beside the daemon and a client of it.
+read the request. That is a process of its own, which each chosen node runs after `swarmlet ingress
+enable` (daemon/proxies.py), or which `swarmlet ingress serve` runs in the foreground.
 
-    routes.py         what a service's label says, and which route a request takes (pure)
-    certificates.py   for which hosts a secret is a certificate (pure)
+    proxy.py          decides about each request, and hands it to a task with addons/proxy
+    table.py          which route a request takes, and which tasks serve it
+    guards.py         a route's allow-list and logins (pure)
     sni.py            shows each client the certificate of the host that it names
-    table.py          the routes and the tasks, as the leader told them last
-    proxy.py          hands each request to a task of the service, through the daemon
+    certificates.py   for which hosts a secret is a certificate (pure)
 
-A route is a label of its service, and so it comes and goes with it. Several ingresses, one on each
-manager for instance, know the same routes. No port of the services is published.
+A route is a label of its service (model/routes.py), and so it comes and goes with it. Routes, tasks
+and secrets all arrive in one table from the node's daemon, at Ingress.take(). No port of the
+services is published: the ingress connects to their tasks on the ingress network.
 """

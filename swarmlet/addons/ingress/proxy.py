@@ -2,281 +2,298 @@
 
 from __future__ import annotations
 
-import ipaddress
 import logging
-import signal
-import ssl
-from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
-from functools import partial
+import math
+from functools import lru_cache, partial
 from pathlib import Path
-from typing import TypeAlias
+from time import monotonic
+from urllib.parse import unquote
 
 import trio
 
-from swarmlet.addons.ingress.routes import Asked, Route, choose
+from swarmlet.addons.ingress.guards import has_login
 from swarmlet.addons.ingress.sni import Handshakes
-from swarmlet.addons.ingress.table import Place, Table
-from swarmlet.client.asyncclient import Connector, Daemon
+from swarmlet.addons.ingress.table import (
+    Destination,
+    Index,
+    cookie_value,
+    resolved,
+    routes_of,
+    simplified,
+)
+from swarmlet.addons.proxy import program
+from swarmlet.addons.proxy.backends import Backend
+from swarmlet.addons.proxy.bridge import Waiter
+from swarmlet.addons.proxy.exchange import Exchange, Fields
+from swarmlet.addons.proxy.feed import Feed, Service, Table
+from swarmlet.addons.proxy.forwarded import (
+    forwarded_fields,
+    is_secure,
+    is_within,
+    origin_of,
+    parse_networks,
+)
+from swarmlet.addons.proxy.loop import Loop
+from swarmlet.addons.proxy.relay import Relay, Room
+from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError
 from swarmlet.files.tlskeys import load_pair
-from swarmlet.http.exchange import (
-    ApiError,
-    Begin,
-    Headers,
-    Relayed,
-    Request,
-    Response,
-    Upgraded,
-    values_of,
-)
-from swarmlet.http.listeners import serve_http
-from swarmlet.http.reverseproxy import IDLE_SECONDS, Pool, Room, relay
-from swarmlet.http.upstream import Broken, Unanswered, Upstream, end_to_end
-from swarmlet.streams.splice import splice
+from swarmlet.model import CERTIFICATE, Proxy
+from swarmlet.model.proxies import listeners_of
+from swarmlet.model.routes import CHALLENGE, Route
+from swarmlet.streams.addresses import without_port
 from swarmlet.util.waiting import run_program
 
-#: Until a task has begun its answer, from when it has last read.
-ANSWER_SECONDS = 300.0
-#: Under way at a time. Each takes one of the daemon's TUNNELS_MAX, which a gateway needs, too.
-REQUESTS_MAX = 1024
-#: Connections that wait for a next request.
-IDLE_MAX = 128
-#: What may be sent a second time (RFC 9110, 9.2.1).
-SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
-#: Tasks that are tried for a request before it pauses.
-TRIES = 3
-#: How long a request that reaches no task tries again, and the pause before each look.
-RETRY_SECONDS, RETRY_PAUSE = 5.0, 0.2
-#: Requests that do so at a time: a service that is down must leave room for the others.
-RETRYING_MAX = REQUESTS_MAX // 4
+logger = logging.getLogger(__name__)
+
+#: Under way at a time, with WebSockets and those that wait for a task.
+REQUESTS_MAX = 4096
+#: How long a request that reaches no task tries again, and the pause before each try.
+RETRY_SECONDS, RETRY_PAUSE = 5.0, 0.1
 HTTPS_PORT = 443
-#: Address and port, and TLS or none.
-Listening: TypeAlias = tuple[tuple[str, int], ssl.SSLContext | None]
-TEXT = (("Content-Type", "text/plain; charset=utf-8"),)
+CHALLENGES = b"/.well-known/acme-challenge/"
+_ASK_FOR_LOGIN = ((b"WWW-Authenticate", b'Basic realm="Restricted", charset="UTF-8"'),)
+
+
+@lru_cache(4096)
+def _host_of(authority: bytes) -> str:
+    return without_port(authority.decode()).lower().removesuffix(".")
 
 
 class Ingress:
-    """*https_port*: where those are sent that ask without TLS for a host with a certificate."""
+    def __init__(self, loop: Loop, settings: Proxy) -> None:
+        self._loop, self._trusted = loop, parse_networks(settings.trusted)
+        #: Where those are sent that ask without TLS for a host with a certificate.
+        self._https_port = next((port for _, port, tls in listeners_of(settings) if tls), 0)
+        self.handshakes = Handshakes()
+        self.feed = Feed(loop, self.take)
+        self.room = Room(REQUESTS_MAX)
+        self._labels: dict[str, str] = {}  # the routes, by service
+        self._index = Index(())
+        self._services: dict[str, Service] = {}
+        self._secrets: dict[str, bytes] = {}
+        self._challenges: dict[bytes, bytes] = {}  # the answers, by path
+        self._destinations: dict[int, Destination] = {}  # by the id() of their routes in the index
 
-    def __init__(self, daemon: Daemon, handshakes: Handshakes, https_port: int = 0) -> None:
-        self._handshakes = handshakes
-        self._https_port = https_port
-        self._table = Table(daemon)
-        self._connector = Connector(daemon)
-        self._room, self._retrying = Room(REQUESTS_MAX), 0
-        self._idle = Pool[Place](IDLE_MAX)
+    def take(self, table: Table) -> None:
+        """Use the routes, tasks, certificates, logins and answers to challenges in *table*."""
+        self._services = {one.name: one for one in table.services if one.routes}
+        labels = {name: service.routes for name, service in self._services.items()}
+        if labels != self._labels:
+            routes: list[Route] = []
+            for name, label in labels.items():
+                own, fault = routes_of(name, label)
+                routes += own
+                if fault and self._labels.get(name) != label:
+                    logger.warning("%s", fault)
+            self._labels, self._index = labels, Index(routes)
+        self._destinations = {}
+        self._secrets = {secret.name: secret.data for secret in table.secrets}
+        self._challenges = {
+            CHALLENGES + secret.labels[CHALLENGE].encode(): secret.data
+            for secret in table.secrets
+            if CHALLENGE in secret.labels
+        }
+        if self._https_port:
+            self.handshakes.take(
+                [(s.name, s.data) for s in table.secrets if CERTIFICATE in s.labels]
+            )
 
-    async def respond(self, request: Request, *, scheme: str) -> Response | Relayed:
-        asked = Asked.read(request.headers.get("host", ""), request.target)
-        host, path = asked.host, asked.path
-        try:
-            await self._table.refresh()
-        except ClientError as exc:
-            return _refusal(503, str(exc))
-        routes = self._table.routes
-        found = choose(routes, host, path)
-        if asked.resolved_path != path and choose(routes, host, asked.resolved_path) != found:
-            return _refusal(400, f"{path[:100]} leads from one route into another")
-        if not found:
-            return _refusal(404, f"no service has a route for {host[:100]}{path[:100]}")
-        if (
-            scheme == "http"
-            and self._https_port
-            and self._handshakes.has_certificate(host)
-            and not any(route.is_plain for route in found)
+    def handle(self, exchange: Exchange, *, has_waited: bool = False) -> None:
+        if (destination := self._admit(exchange)) is None:
+            return
+        backend = self._stuck_to(exchange, destination) if destination.cookie else None
+        backend = backend or destination.balancer.choose()
+        if backend is None and has_waited:
+            backend = destination.balancer.last_resort()
+        if exchange.waits_until != math.inf and monotonic() > exchange.waits_until:
+            reason = destination.balancer.failure
+            exchange.refuse(503, f"service {destination.name} cannot be reached: {reason}")
+        elif backend is None:
+            self._wait(exchange, destination.name)
+        else:
+            route = destination.route_of[backend]
+            if why := self.room.enter(route.service):
+                exchange.refuse(503, why)
+                return
+            target, fields = exchange.target, forwarded_fields(exchange, self._trusted)
+            if route.strips:
+                target = _stripped(route, target, fields)
+            is_multiplexed = not exchange.upgrade and (route.is_h2c or _is_grpc(exchange))
+            relay = _Routed(exchange, backend, self, route.service, destination.cookie)
+            relay.start(target, fields, is_multiplexed=is_multiplexed)
+
+    def _admit(self, exchange: Exchange) -> Destination | None:
+        """Return where the request goes, or answer it here."""
+        if self._challenges and exchange.target in self._challenges:
+            exchange.answer(200, [], self._challenges[exchange.target])
+            return None
+        host, path = _host_of(exchange.authority), exchange.target.partition(b"?")[0].decode()
+        if "%" in path:
+            path = unquote(path)
+        if (routes := self._index.find(host, path)) is None:
+            if self.feed.table is None:
+                exchange.refuse(503, self.feed.failure)
+            else:
+                exchange.refuse(404, f"no service has a route for {host[:100]}{path[:100]}")
+            return None
+        destination = self._destinations.get(id(routes)) or self._destination(routes)
+        is_odd = ".." in path or "//" in path or "/./" in path or ";" in path or "\\" in path
+        if (is_odd or "#" in path) and self._leaves_route(host, path, routes):
+            exchange.refuse(400, f"{path[:100]} leads from one route into another")
+        elif (
+            self._https_port
+            and not (exchange.client.is_tls or destination.is_plain)
+            and self.handshakes.has_certificate(host)
+            and not is_secure(exchange)
         ):
             port = f":{self._https_port}" if self._https_port != HTTPS_PORT else ""
-            return Response(308, b"", (("Location", f"https://{host}{port}{asked.target}"),))
-        return Relayed(partial(self._pass_on, request, asked, scheme, found))
-
-    async def _pass_on(
-        self,
-        request: Request,
-        asked: Asked,
-        scheme: str,
-        routes: list[Route],
-        begin: Begin,
-    ) -> Response | Upgraded | None:
-        service, places = routes[0].service, self._table.places(routes)
-        if why := self._room.why_full(service):
-            return _refusal(503, why)
-        places.sort(key=self._is_avoided)
-        async with AsyncExitStack() as held:
-            held.enter_context(self._room.taken(service))
-            ask = partial(
-                relay,
-                request,
-                begin=begin,
-                target=asked.target,
-                host=asked.authority,
-                headers=_forwarded(request, asked.authority, scheme),
-                upgrade=_upgrade_of(request),
-                seconds=ANSWER_SECONDS,
+            exchange.answer(
+                308, [(b"Location", f"https://{host}{port}".encode() + exchange.target)]
             )
+        elif not destination.is_guarded or self._passes_guards(exchange, destination):
+            return destination
+        return None
+
+    def _destination(self, routes: list[Route]) -> Destination:
+        if id(routes) not in self._destinations:
+            made = Destination(routes, self._services, self._secrets, self.feed)
+            self._destinations[id(routes)] = made
+        return self._destinations[id(routes)]
+
+    def _leaves_route(self, host: str, path: str, routes: list[Route]) -> bool:
+        """Whether a server could take *path* for one of another route, or with other guards."""
+        if self._index.find(host, resolved(path)) is not routes:
+            return True
+        other = self._index.find(host, simplified(path))
+        return other is not None and other is not routes and self._destination(other).is_guarded
+
+    def _passes_guards(self, exchange: Exchange, destination: Destination) -> bool:
+        address = origin_of(exchange, self._trusted)
+        if not all(is_within(address, networks) for networks in destination.allowed):
+            exchange.refuse(403, f"clients from {address[:60]} are not allowed here")
+        elif destination.fault:
+            exchange.refuse(503, f"service {destination.name} is closed: {destination.fault}")
+        elif not all(
+            has_login(exchange.value(b"authorization"), one) for one in destination.logins
+        ):
+            exchange.refuse(401, "a login is needed", _ASK_FOR_LOGIN)
+        else:
+            return True
+        return False
+
+    @staticmethod
+    def _stuck_to(exchange: Exchange, destination: Destination) -> Backend | None:
+        backend = destination.by_cookie.get(_cookie_in(exchange, destination.cookie))
+        if backend is None or backend.is_suspect or monotonic() < backend.shunned_until:
+            return None
+        return backend
+
+    def again(self, exchange: Exchange) -> None:
+        """Send a request that has reached no task to another, by the routes as they are now."""
+        exchange.waits_until = min(exchange.waits_until, monotonic() + RETRY_SECONDS)
+        self.handle(exchange)
+
+    def _wait(self, exchange: Exchange, service: str) -> None:
+        if why := self.room.enter(service):
+            exchange.refuse(503, why)
+            return
+        exchange.waits_until = min(exchange.waits_until, monotonic() + RETRY_SECONDS)
+        rung = self.feed.changed.rung
+
+        async def wait(_: Waiter) -> None:
             try:
-                kept = self._idle.take(places[:1])
-                if kept and not _may_repeat(request):
-                    # The server may close it just as this goes out; and it may serve no other one.
-                    await kept[1].aclose()
-                elif kept:
-                    service = kept[0].service
-                    try:
-                        await ask(kept[1])
-                        return None
-                    except Unanswered:
-                        pass
-                    finally:
-                        await self._idle.give_back(*kept)
-                place, upstream = await self._reach(places, routes)
-                service = place.service  # a route may have moved, or have several
-                held.push_async_callback(self._idle.give_back, place, upstream)
-                head = await ask(upstream)
-            except ClientError as exc:
-                return _refusal(503, str(exc))
-            except ApiError as exc:
-                return _refusal(exc.status, str(exc))
-            except Broken as exc:
-                return _refusal(502, f"service {service} did not answer: {exc}")
-            except trio.TooSlowError:
-                return _refusal(
-                    504, f"service {service} did not answer within {ANSWER_SECONDS:g} s"
-                )
-            if not head.is_upgraded:
-                return None
-            protocol = next(iter(values_of(head.headers, "upgrade")), "tcp")
-            join = partial(splice, server=upstream.raw())
-            return Upgraded(join, "", held.pop_all().aclose, protocol, end_to_end(head.headers))
+                with trio.move_on_after(RETRY_PAUSE):
+                    await self.feed.changed.wait_beyond(rung)
+            finally:
+                self.room.leave(service)
+            if not exchange.is_over:
+                exchange.wait_with(None)
+                self.handle(exchange, has_waited=True)
 
-    async def run(self) -> None:
-        """Look for routes, and close connections that no request has wanted, until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._table.follow)
-            while True:
-                await trio.sleep(IDLE_SECONDS)
-                await self._idle.close_old()
-
-    async def _reach(self, places: list[Place], routes: list[Route]) -> tuple[Place, Upstream]:
-        """Connect to one of *places*, or to a task that follows them. Raises ClientError.
-
-        Nothing of the request was sent yet, so it may be tried again whatever its method is.
-        """
-        try:
-            return await self._connect(places, routes[0].service)
-        except ClientError:
-            if self._retrying >= RETRYING_MAX:
-                raise
-        deadline = trio.current_time() + RETRY_SECONDS
-        self._retrying += 1
-        try:
-            while True:
-                await trio.sleep(RETRY_PAUSE)
-                await self._table.refresh(RETRY_PAUSE)
-                routes = self._table.successors(routes) or routes
-                try:
-                    return await self._connect(self._table.places(routes), routes[0].service)
-                except ClientError:
-                    if trio.current_time() >= deadline:
-                        raise
-        finally:
-            self._retrying -= 1
-
-    async def _connect(self, places: list[Place], service: str) -> tuple[Place, Upstream]:
-        """Try a few of *places*. Raises ClientError."""
-        reason, left = "it has no running task", list(places)
-        for _ in places[:TRIES]:
-            place = min(left, key=self._is_avoided)
-            left.remove(place)
-            try:
-                stream = await self._connector.connect(place.task, place.node, place.port)
-                return place, self._idle.open(place, stream)
-            except ClientError as exc:
-                reason = str(exc)
-        raise ClientError(f"service {service} cannot be reached: {reason}")
-
-    def _is_avoided(self, place: Place) -> bool:
-        return self._connector.avoids(place.node)
+        Waiter(self._loop, exchange, wait)
 
 
-def _forwarded(request: Request, authority: str, scheme: str) -> Headers:
-    """The request's headers, with who asked and for what."""
-    names = ("x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip")
-    kept = [(n, v) for n, v in end_to_end(request.lines) if n.lower() not in names]
-    before = values_of(request.lines, "x-forwarded-for")
-    return (
-        *kept,
-        ("X-Forwarded-For", ", ".join(filter(None, (*before, request.address)))),
-        ("X-Forwarded-Host", authority),
-        ("X-Forwarded-Proto", scheme),
-        ("X-Real-IP", request.address),
-    )
+class _Routed(Relay):
+    __slots__ = "_cookie", "_ingress", "_service"
+
+    def __init__(
+        self, exchange: Exchange, backend: Backend, ingress: Ingress, service: str, cookie: bytes
+    ) -> None:
+        Relay.__init__(self, exchange, backend)
+        self._ingress, self._service, self._cookie = ingress, service, cookie
+
+    def again(self) -> None:
+        self.ended()
+        self._ingress.again(self.exchange)
+
+    def ended(self) -> None:
+        self._ingress.room.leave(self._service)
+
+    def refuse(self, status: int, reason: str) -> None:
+        self.exchange.refuse(status, f"service {self._service} did not answer: {reason}")
+
+    def answering(self, fields: Fields) -> None:
+        if self._cookie:
+            value = cookie_value(self.backend.task)
+            if _cookie_in(self.exchange, self._cookie) != value:
+                end = b"; Secure" if is_secure(self.exchange) else b""
+                cookie = b"%b=%b; Path=/; HttpOnly; SameSite=Lax%b" % (self._cookie, value, end)
+                fields.append((b"Set-Cookie", cookie))
 
 
-def _may_repeat(request: Request) -> bool:
-    has_body = request.length or "transfer-encoding" in request.headers
-    return request.method in SAFE_METHODS and not has_body and not request.wants_upgrade
+def _cookie_in(exchange: Exchange, name: bytes) -> bytes:
+    for field, value in exchange.fields:
+        for pair in value.split(b";") if field.lower() == b"cookie" else ():
+            found, _, given = pair.strip().partition(b"=")
+            if found == name:
+                return given
+    return b""
 
 
-def _upgrade_of(request: Request) -> str:
-    """Not to HTTP/2: in that tunnel a client could ask for any path, whatever the routes are."""
-    offered = (word.strip() for word in request.headers.get("upgrade", "").split(","))
-    return ", ".join(word for word in offered if word and not word.lower().startswith("h2"))
+def _is_grpc(exchange: Exchange) -> bool:
+    """gRPC needs HTTP/2 all the way. Its variant for browsers does not."""
+    if exchange.version != "2":
+        return False
+    kind = exchange.value(b"content-type")
+    return kind.startswith(b"application/grpc") and not kind.startswith(b"application/grpc-web")
 
 
-def _refusal(status: int, text: str) -> Response:
-    return Response(status, f"{text}\n".encode(), TEXT)
+def _stripped(route: Route, target: bytes, fields: Fields) -> bytes:
+    """Return *target* without the route's path, which is added to *fields*."""
+    if not (prefix := route.path.rstrip("/").encode()):
+        return target
+    path, mark, query = target.partition(b"?")
+    steps = prefix.count(b"/")
+    fields[:] = [field for field in fields if field[0].lower() != b"x-forwarded-prefix"]
+    fields.append((b"X-Forwarded-Prefix", prefix))
+    rest = b"/".join(path.split(b"/")[steps + 1 :])
+    return b"/" + rest + mark + query
 
 
-def run(host: str, listen: str, listen_tls: str, certificate: str, key: str) -> None:
-    """Serve with the daemon at *host*, until SIGTERM. Raises ClientError."""
-    handshakes = Handshakes()
+def run(
+    host: str, settings: Proxy, certificate: str = "", key: str = "", *, supervised_as: str = ""
+) -> None:
+    """Serve with the daemon at *host*, until SIGTERM. Raises ClientError.
+
+    The file *certificate* is for the hosts that have none in the swarm.
+    """
+    program.start_logging("ingress")
+    loop = Loop()
+    ingress = Ingress(loop, settings)
     if certificate:
         try:
-            load_pair(handshakes.context, Path(certificate), Path(key or certificate))
+            load_pair(ingress.handshakes.context, Path(certificate), Path(key or certificate))
         except OSError as exc:
             text = f"--tls-cert {certificate}: cannot be used: {exc.strerror or exc}"
             raise ClientError(text) from None
-        handshakes.has_default = True
-    places: list[Listening] = [(_place(listen, "--listen"), None)] if listen else []
-    port = 0
-    if listen_tls:
-        places.append((_place(listen_tls, "--listen-tls"), handshakes.context))
-        port = places[-1][0][1]
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    daemon = Daemon(host)
-    follow = partial(handshakes.follow, daemon)
-    run_program(_serve, Ingress(daemon, handshakes, port), places, follow)
+        ingress.handshakes.has_default = True
+    serve = partial(program.serve, context=ingress.handshakes.context, supervised_as=supervised_as)
 
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(loop.run)
+            await serve(Daemon(host), settings, loop, ingress.feed, ingress.handle)
+            nursery.cancel_scope.cancel()
 
-def _place(text: str, flag: str) -> tuple[str, int]:
-    address, _, port = text.rpartition(":")
-    address = address.strip("[]")
-    try:
-        ipaddress.ip_address(address)
-        if not 0 <= int(port) < 65_536:
-            raise ValueError
-    except ValueError:
-        raise ClientError(f"{flag} {text}: is not ADDRESS:PORT, such as 0.0.0.0:80") from None
-    return address, int(port)
-
-
-async def _serve(
-    ingress: Ingress, places: list[Listening], follow: Callable[..., Awaitable[None]]
-) -> None:
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(ingress.run)
-        if any(context is not None for _, context in places):
-            await nursery.start(follow)
-        for (address, port), context in places:
-            scheme = "https" if context is not None else "http"
-            respond = partial(ingress.respond, scheme=scheme)
-            try:
-                actual = await nursery.start(serve_http, address, port, respond, context)
-            except OSError as exc:
-                text = f"{address}:{port} cannot be listened on: {exc.strerror}"
-                raise ClientError(text) from None
-            print(f"services with a route are served at {scheme}://{address}:{actual}", flush=True)
-        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-            async for _ in signals:
-                nursery.cancel_scope.cancel()
-                return
+    run_program(main)

@@ -6,25 +6,17 @@ that there are go on with the old one. What is wrong with one concerns its own h
 
 from __future__ import annotations
 
-import base64
 import logging
 import ssl
 import time
 from typing import NamedTuple
 
-import trio
-
-from swarmlet.addons.ingress.certificates import fits, read_hosts_and_end
-from swarmlet.client.asyncclient import Daemon
-from swarmlet.client.sync import ClientError
+from swarmlet.addons.proxy.server import ALPN
 from swarmlet.files.textfiles import certificates
 from swarmlet.files.tlskeys import load_text
-from swarmlet.model import CERTIFICATE
+lazy from swarmlet.addons.ingress.certificates import read_hosts_and_end
 
 logger = logging.getLogger(__name__)
-
-#: How often it is seen whether certificates have changed.
-LOOK_SECONDS = 2.0
 
 
 class _Certificate(NamedTuple):
@@ -42,37 +34,17 @@ class Handshakes:
         self.has_default = False
         self._known: dict[str, _Certificate] = {}  # by host, or *.example.com
         self._loaded: dict[bytes, _Certificate] = {}  # by content: requests wait while one is read
-        self._seen: set[str] = set()
+        self._taken: list[tuple[str, bytes]] = []
 
     def has_certificate(self, host: str) -> bool:
-        return fits(self._known, host)
-
-    async def follow(
-        self, daemon: Daemon, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
-    ) -> None:
-        """Keep the certificates as the swarm has them; started() once they were asked for."""
-        started = False
-        while True:
-            try:
-                await self._look(daemon)
-            except ClientError as exc:
-                logger.warning("certificates not read, those known are used: %s", exc)
-            if not started:
-                task_status.started()
-                started = True
-            await trio.sleep(LOOK_SECONDS)
-
-    async def _look(self, daemon: Daemon) -> None:
-        rows = await daemon.ask("GET", "/secrets", filters={"label": [CERTIFICATE]})
-        seen = {str(row["ID"]) for row in rows}  # the content of a secret never changes
-        if seen == self._seen:
-            return
-        found = await daemon.ask("GET", "/swarmlet/certificates") if seen else []
-        self.take([(one["Name"], base64.b64decode(one["Data"])) for one in found])
-        self._seen = seen
+        known = self._known
+        return bool(known) and (host in known or f"*.{host.partition('.')[2]}" in known)
 
     def take(self, secrets: list[tuple[str, bytes]]) -> None:
         """Use these, by name and content; of several for a host the first that is well."""
+        if secrets == self._taken:
+            return
+        self._taken = secrets
         known: dict[str, _Certificate] = {}
         loaded: dict[bytes, _Certificate] = {}
         for name, pem in secrets:
@@ -81,7 +53,7 @@ class Handshakes:
             except (ValueError, OSError) as exc:
                 logger.warning("certificate not used secret=%s: it %s", name, exc)
                 continue
-            known = {**dict.fromkeys(one.hosts, one), **known}
+            known |= {host: one for host in one.hosts if host not in known}
         self._known, self._loaded = known, loaded
         logger.info("certificates hosts=%s", ", ".join(sorted(known)) or "none")
 
@@ -109,5 +81,6 @@ def _load(pem: bytes) -> _Certificate:
 def _context() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.set_alpn_protocols(["http/1.1"])
+    context.set_alpn_protocols(ALPN)
+    context.options |= ssl.OP_NO_RENEGOTIATION
     return context

@@ -1,174 +1,153 @@
-"""The routes and the tasks of their services, as the leader told them last.
-
-They are listed only while requests come, and only after the watch has seen a change. Tasks run on
-without a leader, so what is known stays in use while none answers.
-"""
+"""Which route a request takes, and which tasks serve that route."""
 
 from __future__ import annotations
 
-import logging
-import math
-import random
-from collections.abc import Collection, Iterable
-from contextlib import suppress
+import hashlib
+import posixpath
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
 from operator import attrgetter
-from typing import Any, NamedTuple
+from urllib.parse import unquote
 
-import trio
-
-from swarmlet.addons.ingress.routes import LABEL, Route, read_routes
-from swarmlet.client.asyncclient import Daemon
-from swarmlet.client.sync import ClientError
-from swarmlet.client.watch import Watch, expired
+from swarmlet.addons.ingress.guards import read_logins
+from swarmlet.addons.proxy.backends import Backend, Balancer
+from swarmlet.addons.proxy.feed import Feed, Service
+from swarmlet.addons.proxy.forwarded import parse_networks
 from swarmlet.fields.errors import SpecError
+from swarmlet.model.routes import Route, read_routes, valid_routes
 from swarmlet.util.numerals import is_number
-from swarmlet.util.waiting import Notifier
 
-logger = logging.getLogger(__name__)
-
-#: The fewest seconds between two looks, however much changes.
-FRESH_SECONDS = 1.0
-#: From the beginning of a look, until requests go on with what is known.
-TIMEOUT_SECONDS = 0.5
+#: A step up in a path, as any server takes it: Tomcat also with a parameter, IIS with a backslash.
+_UP = re.compile(r"[/\\]\.\.(?:;[^/\\]*)?(?=[/\\]|\Z)")
+_PARAMETER = re.compile(r";[^/]*")
+_requests_of = attrgetter("host", "path", "is_exact")
 
 
-class Place(NamedTuple):
-    task: str
-    node: str
-    port: int
-    service: str
+def resolved(path: str) -> str:
+    """Return *path* as a server takes it that follows each `..`."""
+    plain, steps = _UP.subn("/..", path)
+    return posixpath.normpath(plain.replace("\\", "/")) if steps else plain
 
 
-class Table:
-    """Its owner runs follow()."""
+def simplified(path: str) -> str:
+    """Return *path* as the most lenient server takes it: also without `//`, `/./` and `;x`."""
+    plain = _PARAMETER.sub("", path.replace("\\", "/").partition("#")[0])
+    return posixpath.normpath(f"/{plain.lstrip('/')}")
 
-    def __init__(self, daemon: Daemon) -> None:
-        self._daemon = daemon
-        self._watch = Watch(daemon, "service", "task", "node")
-        self._changed = expired()  # since the last look began
-        self.routes: list[Route] = []
-        self._tasks: dict[str, list[tuple[str, str]]] = {}  # by service: task and node
-        self._old_ports: dict[tuple[str, Route], int] = {}  # of tasks that await their update
-        self._warned: dict[str, str] = {}  # of which label, by service
-        self._is_known = False
-        self._failure = ""  # of the last look
-        self._began_at = self._ended_at = -math.inf
-        self._wanted = trio.Event()  # set until the look has ended
-        self._ended = Notifier()
 
-    def places(self, routes: Iterable[Route]) -> list[Place]:
-        """Where tasks run for *routes*, in any order."""
-        places = [
-            Place(task, node, self._old_ports.get((task, route), route.port), route.service)
-            for route in routes
-            for task, node in self._tasks.get(route.service, ())
-        ]
-        random.shuffle(places)
-        return places
+@lru_cache(4096)
+def routes_of(service: str, label: str) -> tuple[Sequence[Route], str]:
+    """Return the routes in *label*, and what is wrong with it."""
+    try:
+        routes = read_routes(service, label)
+    except SpecError as exc:
+        return (), f"routes ignored service={service}: {exc}"
+    # Taken for a port, a slip such as `shop, 8080` would open the service to every host.
+    if number := next((route.host for route in routes if is_number(route.host)), ""):
+        advice = f"for a port of all hosts write `/ {number}`"
+        return routes, f"route for a host named {number} service={service}: {advice}"
+    return routes, ""
 
-    def successors(self, routes: Iterable[Route]) -> list[Route]:
-        """The routes that take the same requests now, to whichever service and port."""
-        requests_of = attrgetter("host", "path", "is_exact", "is_plain")
-        taken = set(map(requests_of, routes))
-        return [route for route in self.routes if requests_of(route) in taken]
 
-    async def refresh(self, age: float = FRESH_SECONDS) -> None:
-        """Look if something may have changed, and the last look is older than *age*.
+class _Paths:
+    """The routes of one host. Several services may share one."""
 
-        Raises ClientError if nothing is known.
-        """
-        now = trio.current_time()
-        if self._changed.is_set() and now - self._ended_at >= age:
-            if not self._wanted.is_set():
-                self._began_at = now
-                self._wanted.set()
-            if not self._is_known:
-                await self._ended.wait()
-            elif not self._failure:
-                with trio.move_on_at(self._began_at + TIMEOUT_SECONDS):
-                    await self._ended.wait()
-        if not self._is_known:
-            raise ClientError(self._failure)
+    __slots__ = "exact", "longest", "prefixes"
 
-    async def follow(self) -> None:
-        """Look whenever that is wanted, until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch.run)
-            await self._look_when_wanted()
+    def __init__(self) -> None:
+        self.exact: dict[str, list[Route]] = {}
+        self.prefixes: dict[str, list[Route]] = {}  # without a slash at the end
+        self.longest = 0
 
-    async def _look_when_wanted(self) -> None:
-        while True:
-            await self._wanted.wait()
+    def add(self, route: Route) -> None:
+        path = unquote(route.path)  # as that of a request is
+        known, key = (self.exact, path) if route.is_exact else (self.prefixes, path.rstrip("/"))
+        if key not in known or known[key][0].rank < route.rank:
+            known[key] = []
+        if not known[key] or known[key][0].rank == route.rank:
+            known[key].append(route)
+        self.longest = max(self.longest, len(key))
+
+    def find(self, path: str) -> list[Route] | None:
+        if found := self.exact.get(path) or self.prefixes.get(path):
+            return found
+        end = self.longest + 1
+        while (end := path.rfind("/", 0, end)) >= 0:
+            if found := self.prefixes.get(path[:end]):
+                return found
+        return None
+
+
+class Index:
+    """Finds routes in a time that does not grow with their number."""
+
+    def __init__(self, routes: Iterable[Route]) -> None:
+        self._hosts: dict[str, _Paths] = {}
+        for route in routes:
+            if route.host not in self._hosts:
+                self._hosts[route.host] = _Paths()
+            self._hosts[route.host].add(route)
+
+    def find(self, host: str, path: str) -> list[Route] | None:
+        """Return the routes of the nearest host and the longest path, always as the same list."""
+        hosts = self._hosts
+        if (paths := hosts.get(host)) is not None and (found := paths.find(path)):
+            return found
+        for name in f"*.{host.partition('.')[2]}", "":
+            if (paths := hosts.get(name)) is not None and (found := paths.find(path)):
+                return found
+        return None
+
+
+class Destination:
+    """The ready tasks behind some *routes*, which take the same requests.
+
+    Where services share a route, the allow-list and the logins of each apply to all.
+    """
+
+    def __init__(
+        self,
+        routes: Sequence[Route],
+        services: Mapping[str, Service],
+        secrets: Mapping[str, bytes],
+        feed: Feed,
+    ) -> None:
+        self.name = routes[0].service
+        self.route_of: dict[Backend, Route] = {}
+        for route in routes:
+            service = services[route.service]
+            old_port = _port_before(route, service.routes_before)
+            for task in service.tasks:
+                if task.is_ready:
+                    port = old_port if task.is_outdated else route.port
+                    self.route_of[feed.backend(task, port)] = route
+        self.balancer = Balancer(list(self.route_of))
+        self.is_plain = any(route.is_plain for route in routes)
+        self.allowed = [parse_networks(route.allowed) for route in routes if route.allowed]
+        self.logins: list[frozenset[bytes]] = []
+        #: Why nobody can be let in.
+        self.fault = ""
+        for name in {route.logins for route in routes} - {""}:
             try:
-                changed = self._watch.mark()
-                await self._look()
-                self._changed = changed
-                self._is_known, self._failure = True, ""
-            except Exception as exc:  # also a bug, which must not end the requests under way
-                if not self._failure:
-                    trace = not isinstance(exc, ClientError)
-                    logger.warning("routes not read, those known are used: %s", exc, exc_info=trace)
-                self._failure = str(exc)
-            self._wanted, self._ended_at = trio.Event(), trio.current_time()
-            self._ended.ring()
-
-    async def _look(self) -> None:
-        routes: list[Route] = []
-        names, moved = {}, {}
-        for service in await self._daemon.ask("GET", "/services", filters={"label": [LABEL]}):
-            name, label = service["Spec"]["Name"], service["Spec"]["Labels"][LABEL]
-            names[service["ID"]] = name
-            routes += (own := self._read(name, label))
-            if ports := _ports_before(service, own):
-                moved[service["ID"]] = ports
-        running = await self._running(names)
-        updated = {task["ID"] for task in await self._running(moved, up_to_date=True)}
-        tasks: dict[str, list[tuple[str, str]]] = {name: [] for name in names.values()}
-        for task in running:
-            tasks[names[task["ServiceID"]]].append((task["ID"], task["NodeID"]))
-        self.routes, self._tasks = routes, tasks
-        self._old_ports = {
-            (task["ID"], route): port
-            for task in running
-            if task["ID"] not in updated
-            for route, port in moved.get(task["ServiceID"], {}).items()
-        }
-
-    async def _running(self, services: Collection[str], *, up_to_date: bool = False) -> list[Any]:
-        if not services:
-            return []
-        # A task of a job is wanted as `complete` from its start.
-        filters = {"service": list(services), "desired-state": ["running", "complete"]}
-        filters |= {"_up-to-date": ["true"]} if up_to_date else {}
-        found = await self._daemon.ask("GET", "/tasks", brief=True, filters=filters)
-        return [task for task in found if task["Status"]["State"] == "running"]
-
-    def _read(self, service: str, label: str) -> list[Route]:
-        """Return the routes in *label*; what is wrong with it is logged once."""
-        try:
-            routes, fault = read_routes(service, label), ""
-        except SpecError as exc:
-            routes, fault = [], f"routes ignored service={service}: {exc}"
-        # Taken for a port, a slip such as `shop, 8080` would open the service to every host.
-        if number := next((route.host for route in routes if is_number(route.host)), ""):
-            advice = f"for a port of all hosts write `/ {number}`"
-            fault = f"route for a host named {number} service={service}: {advice}"
-        if fault and self._warned.get(service) != label:
-            logger.warning("%s", fault)
-            self._warned[service] = label
-        return routes
+                self.logins.append(read_logins(secrets.get(name)))
+            except ValueError as exc:
+                self.fault = f"the secret {name} with its logins {exc}"
+        self.is_guarded = bool(self.allowed or self.logins or self.fault)
+        #: The name of the cookie for sticky sessions, and the backends by its values.
+        self.cookie = b""
+        self.by_cookie: dict[bytes, Backend] = {}
+        if any(route.is_sticky for route in routes):
+            self.cookie = b"swarmlet-" + cookie_value(min(route.service for route in routes))[:8]
+            self.by_cookie = {cookie_value(backend.task): backend for backend in self.route_of}
 
 
-def _ports_before(service: dict[str, Any], routes: Iterable[Route]) -> dict[Route, int]:
-    """Those of its *routes* that led to another port in the version before, each with that port."""
-    requests_of = attrgetter("host", "path", "is_exact")
-    labels = (service.get("PreviousSpec") or {}).get("Labels") or {}
-    before: dict[object, list[int]] = {}
-    with suppress(SpecError):
-        for old in read_routes("", labels.get(LABEL, "")):
-            before.setdefault(requests_of(old), []).append(old.port)
-    return {
-        route: ports[0]
-        for route in routes
-        if (ports := before.get(requests_of(route))) and route.port not in ports
-    }
+def cookie_value(task: str) -> bytes:
+    """The same on every node, and it says nothing about the task."""
+    return hashlib.sha256(task.encode()).hexdigest()[:20].encode()
+
+
+def _port_before(route: Route, label: str) -> int:
+    """Return where the tasks listen that were made when the service had the routes in *label*."""
+    ports = [old.port for old in valid_routes(label) if _requests_of(old) == _requests_of(route)]
+    return ports[0] if ports and route.port not in ports else route.port

@@ -181,7 +181,7 @@ class Known:
         return _full_name(namespace, name, "tls.pem") in self.earlier.certificates
 
     def keep_certificate(self, namespace: str, name: str, pem: bytes) -> None:
-        """Have one in the swarm for `swarmlet ingress serve`."""
+        """Have one in the swarm for the ingress."""
         full = _full_name(namespace, name, "tls.pem")
         labels = labelled(namespace, {CERTIFICATE: ""})
         self.used["Secret"][full] = {"Name": full, "Labels": labels, "Data": encode(pem)}

@@ -13,7 +13,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from swarmlet.addons.ingress.routes import LABEL, Route, read_routes
 from swarmlet.api.convert.network import ASKED
 from swarmlet.docker.parsing import NANOSECONDS
 from swarmlet.docker.units import parse_size
@@ -23,6 +22,7 @@ from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
 from swarmlet.model.networkoptions import LAN_MODES
 from swarmlet.model.podnames import DOMAIN, tasks_name
 from swarmlet.model.replicatedvolumes import asks_for_copies, whole_mib, write_size
+from swarmlet.model.routes import LABEL, Route, read_routes
 from swarmlet.model.secretenv import NO_FILE, placeholder
 from swarmlet.model.specs import (
     ACCESS,

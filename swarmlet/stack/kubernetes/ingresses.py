@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from swarmlet.addons.ingress.certificates import fits, read_hosts
-from swarmlet.addons.ingress.routes import LABEL, write_route
+from swarmlet.model.routes import LABEL, write_route
 from swarmlet.stack.document import Spot
 from swarmlet.stack.origins import note_origin
 from swarmlet.util.records import dataclass

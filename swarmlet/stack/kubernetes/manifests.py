@@ -16,11 +16,11 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.addons.ingress.routes import LABEL as ROUTES
 from swarmlet.docker.parsing import NANOSECONDS
 from swarmlet.model import NAMESPACE
 from swarmlet.model.devices import is_own
 from swarmlet.model.podnames import DOMAIN
+from swarmlet.model.routes import LABEL as ROUTES
 from swarmlet.model.specs import ORDINAL, RECREATE
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.document import Findings, Items, Map, Place, Spot

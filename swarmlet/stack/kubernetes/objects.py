@@ -18,7 +18,7 @@ from swarmlet.stack.labels import NAME_ONLY
 IGNORED_KINDS = {
     "PodDisruptionBudget": "is not supported; an update replaces a few tasks at a time",
     "StorageClass": "is not needed; a claim is a directory of the node, or its PersistentVolume",
-    "IngressClass": "is not needed: `swarmlet ingress serve` takes them all",
+    "IngressClass": "is not needed: the swarm's ingress takes them all",
     "NetworkPolicy": "is not supported; services of other namespaces are in other networks",
     **dict.fromkeys(
         ("Endpoints", "EndpointSlice"),

@@ -13,9 +13,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from swarmlet.addons.ingress.routes import LABEL as ROUTES
 from swarmlet.model import ORDINAL, OUTSIDE
 from swarmlet.model.podnames import tasks_name
+from swarmlet.model.routes import LABEL as ROUTES
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.labels import NO_IMAGE, OWN_ROUTES
 from swarmlet.stack.origins import AUTOSCALER, port_text, read_origins, write_origins

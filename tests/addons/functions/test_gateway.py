@@ -4,40 +4,67 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Callable
 from dataclasses import replace
-from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, cast
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from swarmlet.addons.functions.errors import CallFailed
-from swarmlet.addons.functions.gateway import Gateway as Served
-from swarmlet.addons.functions.invoker import FRESH_SECONDS, LOOK_SECONDS, Calls
+from swarmlet.addons.functions.invoker import LOOK_SECONDS, Calls
 from swarmlet.addons.functions.queue import Queue, Waiting
 from swarmlet.addons.functions.scaling import USED, Used
 from swarmlet.addons.functions.system import Administration
+from swarmlet.addons.proxy.backends import Backend
+from swarmlet.addons.proxy.feed import Service, Table, Task
 from swarmlet.cli.main import run
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import Refused, Unreachable
-from swarmlet.http.connections import CLIENTS_PER_USER_MAX
-from swarmlet.http.exchange import Body, Query, Relayed, Request, Response
-from tests.addons.ingress.daemons import LOSS_SECONDS, Pretended
+from swarmlet.http.exchange import Body, Query, Request
+from tests.addons.functions.daemons import LOSS_SECONDS, Pretended
+
+
+class Port(Backend):
+    """Of a task of *gateway*, without a socket."""
+
+    def __init__(self, gateway: Gateway, task: str) -> None:
+        super().__init__(gateway.calls.loop, task, "", 8080)
+        self._gateway = gateway
+
+    def connect(self, done: Callable[[Any], None]) -> Any:
+        done(object() if self.task in self._gateway.listening else "connection refused")
+        return Mock()
+
+    def keep(self, sock: object) -> None:
+        pass
 
 
 class Gateway(Pretended):
+    """Its node has the addresses of the tasks `old` and `new`, and counts none as ready."""
+
     def __init__(self, seconds: float = 60) -> None:
         super().__init__()
-        self.calls = Calls(cast(Daemon, self), seconds)
+        self.listening = {"old"}
+        self.calls = Calls(Mock(), cast(Daemon, self), seconds)
+        self.calls.feed.backend = lambda task, port: Port(self, task.id)  # type: ignore[method-assign]
+        self.tell_ready()
+
+    def tell_ready(self, *ready: str) -> None:
+        tasks = tuple(Task(id_, f"of-{id_}", "", id_ in ready) for id_ in ("old", "new"))
+        self.calls.feed.take(Table((Service("web", tasks, is_function=True),)))
 
     async def call(self) -> float:
         """Return the seconds until a task was reached."""
-        began = trio.current_time()
-        async with self.calls.reach("web"):
-            return trio.current_time() - began
+        began, function = trio.current_time(), self.calls.enter("web")
+        try:
+            await self.calls.reach(function, began)
+        finally:
+            self.calls.leave(function)
+        return trio.current_time() - began
 
     async def administer(self, method: str, path: str = "functions", **document: Any) -> None:
         request = request_of(method, f"/system/{path}", **document)
@@ -62,13 +89,6 @@ async def test_a_task_with_a_warning_is_called(autojump_clock: MockClock) -> Non
     assert await gateway.call() == 0
 
 
-async def test_a_task_that_runs_comes_before_one_that_starts(autojump_clock: MockClock) -> None:
-    gateway = Gateway()
-    gateway.tasks["new"] = "preparing"
-    async with gateway.calls.reach("web"):
-        assert await gateway.call() == 0
-
-
 @pytest.mark.parametrize(("seconds", "start"), [(60, 45), (600, 110)])
 async def test_a_slow_start_has_the_time_of_the_call(
     autojump_clock: MockClock, seconds: int, start: int
@@ -83,54 +103,6 @@ async def test_a_slow_start_has_the_time_of_the_call(
         gateway.listening = {"old"}
 
 
-@pytest.mark.parametrize("listening", [{"old", "new"}, {"old"}], ids=["listens", "not yet"])
-async def test_a_new_task_is_tried_though_connections_are_kept(
-    autojump_clock: MockClock, listening: set[str]
-) -> None:
-    gateway = Gateway()
-    gateway.tasks["new"], gateway.listening = "running", listening
-    for _ in range(2):
-        kept = AsyncMock(begin_again=lambda: True)
-        await gateway.calls.function("web").idle.give_back("old", kept)
-    async with gateway.calls.reach("web"):
-        assert gateway.tried == []
-        for _ in range(3):
-            await gateway.call()
-    assert gateway.tried == ["new"] * (3 if "new" in listening else 1)
-
-
-async def test_a_lost_node_holds_up_one_call(autojump_clock: MockClock) -> None:
-    gateway = Gateway()
-    gateway.tasks, gateway.lost = {"far": "running", "old": "running"}, {"far": LOSS_SECONDS}
-    assert [await gateway.call() for _ in range(3)] == [LOSS_SECONDS, 0, 0]
-
-
-async def test_calls_go_on_without_a_leader(
-    autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
-    gateway = Gateway()
-    await gateway.call()
-    gateway.has_leader = False
-    nursery.start_soon(gateway.calls.keep_sizes)
-    await trio.sleep(FRESH_SECONDS)
-    assert await gateway.call() <= 1
-    for _ in range(5):
-        await trio.sleep(FRESH_SECONDS)
-        assert await gateway.call() == 0
-    gateway.has_leader = True
-    gateway.tasks, gateway.listening = {"new": "running"}, {"old", "new"}
-    await trio.sleep(LOSS_SECONDS + LOOK_SECONDS)
-    await gateway.call()
-    assert gateway.tried[-1] == "new"
-
-
-async def test_tries_pause_while_the_daemon_of_a_task_is_away(autojump_clock: MockClock) -> None:
-    gateway = Gateway()
-    gateway.lost = {"old": 0}
-    with pytest.raises(CallFailed, match="cannot be reached"):
-        await gateway.call()
-
-
 async def test_a_call_for_later_pauses_while_the_daemon_is_away(nursery: trio.Nursery) -> None:
     asked: list[str] = []
 
@@ -143,7 +115,7 @@ async def test_a_call_for_later_pauses_while_the_daemon_is_away(nursery: trio.Nu
             raise Unreachable("no daemon answers")
 
     daemon = cast(Daemon, Away())
-    queue = Queue(daemon, Calls(daemon, 60))
+    queue = Queue(daemon, Calls(Mock(), daemon, 60))
     await queue.add(Waiting("web", "POST", "/", (), b""))
     nursery.start_soon(queue.work)
     await wait_all_tasks_blocked()
@@ -246,43 +218,6 @@ async def test_a_call_does_not_wait_for_a_function_that_was_removed(
         await gateway.call()
 
 
-async def test_connections_to_a_removed_function_are_closed(autojump_clock: MockClock) -> None:
-    gateway, kept = Shared(), AsyncMock(begin_again=lambda: True)
-    await gateway.calls.function("web").idle.give_back("old", kept)
-    gateway.is_removed = True
-    await gateway.keep_sizes()
-    kept.aclose.assert_awaited()
-
-
-async def test_calls_at_the_same_time_share_a_look(autojump_clock: MockClock) -> None:
-    gateway = Shared()
-    await gateway.call()
-    await trio.sleep(2 * FRESH_SECONDS)
-    async with trio.open_nursery() as nursery:
-        for _ in range(50):
-            nursery.start_soon(gateway.call)
-    assert gateway.looks == 2
-
-
-@pytest.mark.parametrize("proxy", ["192.0.2.0/24", "198.51.100.1"])
-async def test_a_call_keeps_its_id_and_only_a_trusted_proxy_names_the_caller(proxy: str) -> None:
-    daemon = cast(Daemon, Pretended())
-    gateway = Served(daemon, seconds=60, password="p", proxies=[ip_network(proxy)])
-    claimed = dict.fromkeys(("x-forwarded-for", "x_forwarded_for", "x-real-ip"), "10.0.0.1")
-    queue = gateway._queue = AsyncMock()
-    headers = {"host": "gateway", "x-call-id": "of the caller", **claimed}
-    request = request_of("POST", "/async-function/web")
-    lines = tuple(headers.items())
-    await gateway.respond(replace(request, address="192.0.2.7", headers=headers, lines=lines))
-    (kept,) = queue.add.call_args.args
-    caller = claimed if proxy == "192.0.2.0/24" else {"X-Forwarded-For": "192.0.2.7"}
-    assert kept.headers == (
-        *caller.items(),
-        ("X-Forwarded-Host", "gateway"),
-        ("X-Call-Id", "of the caller"),
-    )
-
-
 @pytest.mark.parametrize("tasks", [{}, {"new": "preparing"}], ids=["not placed", "placed"])
 async def test_calls_that_wait_for_a_start_share_their_looks(
     autojump_clock: MockClock, tasks: dict[str, str]
@@ -326,60 +261,13 @@ async def test_a_deployment_that_meets_a_scaling_keeps_its_size(autojump_clock: 
     assert gateway.replicas == Used.read(gateway.labels).tasks == 5
 
 
-async def test_functions_that_hang_leave_room_for_others(autojump_clock: MockClock) -> None:
-    class Hanging(Pretended):
-        async def ask(self, method: str, path: str, document: Any = None, **query: Any) -> Any:
-            if "hangs" in path:
-                await trio.sleep_forever()
-            return await super().ask(method, path, document, **query)
-
-    gateway = Served(cast(Daemon, Hanging()), seconds=60, password="p")
-    begin = AsyncMock()
-
-    async def call(name: str) -> int:
-        relayed = await gateway.respond(request_of("GET", f"/function/{name}"))
-        assert isinstance(relayed, Relayed)
-        refusal = await relayed.run(begin)
-        return refusal.status if isinstance(refusal, Response) else int(begin.call_args.args[0])
-
-    async with trio.open_nursery() as nursery:
-        for name in ("hangs", "hangs-too") * (CLIENTS_PER_USER_MAX // 2):
-            nursery.start_soon(call, name)
-        await wait_all_tasks_blocked()
-        assert len(nursery.child_tasks) < CLIENTS_PER_USER_MAX
-        assert [await call("hangs"), await call("web")] == [429, 200]
-    assert await call("hangs") == 504
-
-
-async def test_a_daemon_that_is_full_is_asked_once(autojump_clock: MockClock) -> None:
-    gateway = Gateway()
-    with (
-        patch.object(gateway, "upgrade", side_effect=Refused(429, "too many")) as upgrade,
-        pytest.raises(CallFailed) as failed,
-    ):
-        await gateway.call()
-    assert (failed.value.status, upgrade.call_count) == (429, 1)
-
-
-async def test_a_known_task_will_do_unless_its_function_is_gone(autojump_clock: MockClock) -> None:
-    refused, removed = Shared(), Shared()
-    await refused.call()
-    await removed.call()
-    await trio.sleep(2 * FRESH_SECONDS)
-    with patch.object(refused, "ask", side_effect=Refused(503, "no leader")):
-        await refused.call()
-    removed.is_removed = True
-    with pytest.raises(CallFailed, match="there is no function web"):
-        await removed.call()
-
-
 @pytest.mark.parametrize("is_overtaken", [False, True])
 async def test_a_busy_gateway_tells_its_need_whatever_another_has_just_said(
     autojump_clock: MockClock, is_overtaken: bool
 ) -> None:
     gateway, ahead = Shared(), time.time() + 60
     gateway.labels[USED] = Used(1, ahead, ahead).write()
-    gateway.calls.function("web").calls["old"] = 300
+    gateway.calls.function("web").in_flight = 300
     gateway.is_overtaken = is_overtaken
     with patch.object(gateway, "scale_elsewhere"):
         await gateway.keep_sizes()
@@ -421,6 +309,7 @@ async def test_with_a_watch_functions_are_listed_only_after_a_change(
 ) -> None:
     gateway = Gateway()
     gateway.changed = trio.Event()
+    gateway.tell_ready("old")
     gateway.extension["Autoscale"] = {"Max": 2}  # so that the gateway itself changes nothing
     nursery.start_soon(gateway.calls.keep_sizes)
     for _ in range(3):
@@ -429,8 +318,34 @@ async def test_with_a_watch_functions_are_listed_only_after_a_change(
         await gateway.call()
     await trio.sleep(2 * LOOK_SECONDS)
     assert gateway.lists == before
-    gateway.tasks, gateway.listening = {"new": "running"}, {"old", "new"}
     gateway.changed.set()
-    await trio.sleep(0.01)
-    await gateway.call()
-    assert gateway.tried[-1] == "new"
+    await trio.sleep(2 * LOOK_SECONDS)
+    assert gateway.lists > before
+
+
+async def test_a_call_to_a_ready_task_needs_no_leader(autojump_clock: MockClock) -> None:
+    gateway = Gateway()
+    gateway.has_leader = False
+    gateway.tell_ready("old")
+    assert await gateway.call() == 0
+
+
+async def test_a_first_call_waits_for_a_daemon_that_restarts(autojump_clock: MockClock) -> None:
+    gateway = Gateway()
+    async with trio.open_nursery() as nursery:
+        with patch.object(gateway, "ask", side_effect=Unreachable("no daemon answers")):
+            nursery.start_soon(gateway.call)
+            await trio.sleep(3)
+
+
+async def test_a_worker_without_a_gateway_does_not_deny_a_function() -> None:
+    answers = [Refused(404, "not found"), Refused(503, "not a manager")]
+    calls = Calls(Mock(), Mock(ask=AsyncMock(side_effect=answers)), 60)
+    with pytest.raises(Refused, match="not a manager"):
+        await calls.look(calls.function("echo"))
+
+
+async def test_names_that_callers_make_up_are_forgotten() -> None:
+    calls = Gateway().calls
+    calls.leave(calls.enter("unknown"))
+    assert "unknown" not in calls.functions

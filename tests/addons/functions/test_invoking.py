@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 import trio
 
-from tests.addons.ingress.test_relaying import saying
+from tests.addons.proxy.sites import saying
 
 
 @pytest.mark.parametrize("status", [200, 500])

@@ -17,8 +17,10 @@ from swarmlet.addons.functions import callbacks, queue
 from swarmlet.addons.functions.errors import CallFailed
 from swarmlet.addons.functions.invoker import Calls
 from swarmlet.addons.functions.queue import BODY_BYTES_MAX, Queue, Waiting
+from swarmlet.addons.proxy.bridge import OwnRequest
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import Refused
+from swarmlet.http.exchange import Response
 from tests.lab import eventually
 
 
@@ -66,16 +68,15 @@ class Functions:
         labels = {f"{retry}.min_wait": "1ms", f"{retry}.max_wait": "1ms"}
         self.functions = {"f": SimpleNamespace(service={"Spec": {"Labels": labels}})}
 
-    @asynccontextmanager
-    async def reach(self, name: str) -> AsyncIterator[Functions]:
-        yield self
+    async def answer(self, name: str, request: OwnRequest) -> Response:
+        await trio.lowlevel.checkpoint()
+        self.asked.append(request.target.decode())
+        return Response(self.status)
 
-    async def request(self, method: str, target: str, **_: Any) -> Any:
-        self.asked.append(target)
-        return SimpleNamespace(status=self.status, headers=())
 
-    async def receive(self) -> bytes:
-        return b""
+@pytest.fixture(autouse=True)
+def _answered_by_the_test(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue, "answer_of", Functions.answer)
 
 
 def gateway(configs: Configs, functions: Functions) -> Queue:

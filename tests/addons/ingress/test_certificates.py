@@ -15,20 +15,18 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from swarmlet.addons.ingress.certificates import read_hosts
 from swarmlet.addons.ingress.sni import Handshakes
-from swarmlet.http.exchange import Request, Response
-from swarmlet.http.listeners import serve_http
+from swarmlet.addons.proxy.loop import Loop
+from swarmlet.addons.proxy.server import Server, open_listener
 from tests.addons.ingress.pairs import pair, pair_of
 from tests.identity.damage import each_damaged
 
 
 @pytest.fixture
 async def server(nursery: trio.Nursery) -> tuple[Handshakes, int]:
-    async def respond(_: Request) -> Response:
-        return Response(200, b"hello")
-
-    handshakes = Handshakes()
-    port = await nursery.start(serve_http, "127.0.0.1", 0, respond, handshakes.context)
-    return handshakes, port
+    loop, handshakes = Loop(), Handshakes()
+    await nursery.start(loop.run)
+    served = Server(loop, lambda exchange: exchange.answer(200, [], b"hello"))
+    return handshakes, served.serve(open_listener("127.0.0.1", 0), handshakes.context)
 
 
 @asynccontextmanager

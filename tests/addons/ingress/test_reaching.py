@@ -1,223 +1,242 @@
-"""The ingress finds a task while tasks, nodes and the leader come and go."""
+"""Which task the ingress sends a request to, while tasks and nodes come and go; and who may ask."""
 
 from __future__ import annotations
 
-from typing import Any, cast
-from unittest.mock import patch
+import json
+import re
+from base64 import b64encode
+from dataclasses import replace
+from functools import partial
+from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
-from trio.testing import MockClock
+from trio.testing import memory_stream_pair, wait_all_tasks_blocked
 
 from swarmlet.addons.ingress import proxy
-from swarmlet.addons.ingress.proxy import Ingress
-from swarmlet.addons.ingress.sni import Handshakes
-from swarmlet.addons.ingress.table import FRESH_SECONDS, TIMEOUT_SECONDS, Table
-from swarmlet.client.asyncclient import AVOID_SECONDS, Connector, Daemon
-from swarmlet.client.sync import Refused
-from swarmlet.http.exchange import Body, Headers, Query, Relayed, Request, Send
-from swarmlet.http.upstream import Broken
-from tests.addons.ingress.daemons import LOSS_SECONDS, Pretended
+from swarmlet.addons.proxy.feed import Secret
+from swarmlet.daemon.proxyfeed import Follower
+from swarmlet.util.waiting import Notifier
+from tests.addons.proxy.sites import OK, PATH, keeping, request, saying, serving, silent, until
+from tests.lab.waiting import eventually
+
+POST: dict[str, Any] = {"method": b"POST"}
+ROUTE = "shop.example.com/function {}"
 
 
-class Site(Pretended):
-    def __init__(self) -> None:
-        super().__init__()
-        self.refusal = b""  # of the last request
-        self.ingress = Ingress(cast(Daemon, self), Handshakes())
-
-    async def post(self) -> tuple[int, float]:
-        """Return the status of the answer, and the seconds that it took."""
-        began, statuses = trio.current_time(), []
-
-        async def send(_: bytes) -> None:
-            pass
-
-        async def begin(status: int, _: Headers) -> Send:
-            statuses.append(status)
-            return send
-
-        request = Request(
-            method="POST",
-            target="/",
-            path="/",
-            version=(0, 0),
-            query=Query(""),
-            headers={"host": "shop"},
-            body=Body.of(b""),
-        )
-        answer: Any = await self.ingress.respond(request, scheme="http")
-        if isinstance(answer, Relayed):
-            answer = await answer.run(begin)
-        self.refusal = answer.body if answer else b""
-        return answer.status if answer else statuses[0], trio.current_time() - began
-
-    async def post_at_once(self, count: int) -> list[tuple[int, float]]:
-        answers = []
-
-        async def one() -> None:
-            answers.append(await self.post())
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(count):
-                nursery.start_soon(one)
-        return answers
+async def test_only_ready_tasks_get_requests_and_each_its_share() -> None:
+    async with serving("ingress", saying(OK)) as site:
+        for ready, accepted in (((1,), {1: 4}), ((1, 2), {1: 6, 2: 2}), ((2,), {1: 6, 2: 6})):
+            site.tell(site.service(*ready))
+            assert [await site.status() for _ in range(4)] == [200] * 4
+            assert site.accepted == accepted
 
 
-@pytest.fixture
-async def site(nursery: trio.Nursery) -> Site:
-    site = Site()
-    nursery.start_soon(site.ingress.run)
-    return site
+async def test_a_task_that_refuses_costs_no_request() -> None:
+    async with serving("ingress", saying(OK)) as site:
+        site.tell(site.service(1, 3))
+        assert [await site.status(**POST) for _ in range(4)] == [200] * 4
 
 
-async def test_a_request_finds_the_successor_of_a_task(
-    site: Site, autojump_clock: MockClock
+@pytest.mark.parametrize("ready", [(), (3,)], ids=["none", "does not listen"])
+async def test_a_request_waits_for_a_task_also_of_another_service(ready: tuple[int, ...]) -> None:
+    async with (
+        serving("ingress", saying(OK, end=b"\r\nab")) as site,
+        await site.connect() as client,
+    ):
+        site.tell(site.service(*ready))
+        await client.send_all(request(b"Content-Length: 2", **POST) + b"a")
+        await eventually(lambda: site.proxy.room.total)
+        await client.send_all(b"b")
+        site.tell(site.service(2, name="green"))
+        assert (await until(client)).endswith(b"ok")
+        assert site.proxy.room.total == 0
+
+
+@pytest.mark.parametrize(
+    ("ready", "reason"), [((), b"no task that is ready"), ((3,), b"listens only on 127.0.0.1")]
+)
+async def test_a_request_that_reaches_no_task_learns_why(
+    ready: tuple[int, ...], reason: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert await site.post() == (200, 0)
-    site.tasks, site.listening = {"new": "running"}, {"new"}
-    status, seconds = await site.post()
-    assert (status, seconds < FRESH_SECONDS) == (200, True)
+    monkeypatch.setattr(proxy, "RETRY_SECONDS", 0.2)
+    async with serving("ingress", saying(OK)) as site:
+        site.tell(site.service(*ready))
+        said = await site.exchange(request())
+    assert said.startswith(b"HTTP/1.1 503")
+    assert reason in said
 
 
-@pytest.mark.parametrize("state", ["starting", "running"])
-async def test_a_request_waits_for_a_task_to_listen(
-    site: Site, autojump_clock: MockClock, nursery: trio.Nursery, state: str
-) -> None:
-    async def start() -> None:
-        await trio.sleep(3)
-        site.tasks, site.listening = {"new": "running"}, {"new"}
-
-    site.tasks = {"new": state}
-    nursery.start_soon(start)
-    assert (await site.post())[0] == 200
+async def test_a_suspect_node_is_the_last_choice() -> None:
+    async with serving("ingress", saying(OK)) as site:
+        site.tell(site.service(1, 2), suspect=frozenset("1"))
+        assert [await site.status() for _ in range(4)] == [200] * 4
+        site.tell(site.service(1), suspect=frozenset("1"))
+        assert await site.status() == 200
+        assert site.accepted == {2: 4, 1: 1}
 
 
-async def test_a_service_without_tasks_holds_few_requests_and_not_for_long(
-    site: Site, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(proxy, "RETRYING_MAX", 2)
-    site.tasks = {}
-    for _ in range(2):
-        answers = await site.post_at_once(3)
-        assert [(status, round(seconds)) for status, seconds in answers] == [
-            (503, 0),
-            *[(503, proxy.RETRY_SECONDS)] * 2,
-        ]
+@pytest.mark.parametrize(("method", "status"), [(b"GET", b"200"), (b"POST", b"502")])
+async def test_no_request_waits_for_a_lost_node(method: bytes, status: bytes) -> None:
+    async def serve(stream: trio.SocketStream) -> None:
+        await (silent if stream.socket.getsockname()[0] == "127.0.0.1" else keeping)(stream)
+
+    async with serving("ingress", serve) as site, await site.connect() as client:
+        await client.send_all(request(method=method))
+        await eventually(lambda: site.open)
+        await wait_all_tasks_blocked(0.01)
+        site.tell(site.service(1, 2), lost=frozenset("1"))
+        assert (await until(client)).split()[1] == status
 
 
-async def test_requests_go_on_without_a_leader(site: Site, autojump_clock: MockClock) -> None:
-    await site.post()
-    site.has_leader = False
-    await trio.sleep(FRESH_SECONDS)
-    assert await site.post_at_once(3) == [(200, TIMEOUT_SECONDS)] * 3
-    for _ in range(3 * int(LOSS_SECONDS)):
-        await trio.sleep(1)
-        assert await site.post() == (200, 0)
-    site.has_leader, site.labels["swarmlet.routes"] = True, "other"
-    await trio.sleep(LOSS_SECONDS + FRESH_SECONDS)
-    await site.post()
-    await trio.sleep(FRESH_SECONDS)
-    assert (await site.post())[0] == 404
+async def test_a_task_that_awaits_its_update_keeps_its_port() -> None:
+    async with serving("ingress", saying(OK)) as site:
+        old = site.service(1)
+        tasks = (replace(old.tasks[0], is_outdated=True),)
+        site.tell(replace(old, tasks=tasks, routes=ROUTE.format(1), routes_before=old.routes))
+        assert await site.status() == 200
 
 
-async def test_without_any_word_of_a_leader_no_route_is_denied(
-    site: Site, autojump_clock: MockClock
-) -> None:
-    site.has_leader = False
-    assert await site.post_at_once(3) == [(503, LOSS_SECONDS)] * 3
+async def test_a_task_is_let_go_only_when_its_requests_are_answered(nursery: trio.Nursery) -> None:
+    """With the daemon's end of the feed."""
+    go, changed, follower = trio.Event(), Notifier(), Follower("", lambda: None)
 
+    async def serve(stream: trio.SocketStream) -> None:
+        await go.wait()
+        await keeping(stream)
 
-@pytest.mark.parametrize("seconds", [LOSS_SECONDS, 3600], ids=["is off", "hangs"])
-async def test_a_lost_node_holds_up_few_requests(
-    site: Site, autojump_clock: MockClock, seconds: float
-) -> None:
-    site.tasks["far"], site.lost = "running", {"far": seconds}
-    assert {status for status, _ in await site.post_at_once(40)} == {200}
-    assert trio.current_time() < 20
-    assert await site.post_at_once(40) == [(200, 0)] * 40
-    await trio.sleep(AVOID_SECONDS)
-    assert sum(took > 0 for _, took in await site.post_at_once(40)) == 1
-    site.lost, site.listening = {}, {"far"}
-    await trio.sleep(AVOID_SECONDS)
-    assert await site.post() == (200, 0)
+    async with serving("ingress", serve) as site, await site.connect() as client:
+        task = {"ID": "1", "Node": "1", "Address": "127.0.0.1", "Ready": True, "Outdated": False}
+        service = {
+            "Name": "web",
+            "Routes": ROUTE.format(site.port),
+            "RoutesBefore": "",
+            "Function": False,
+        }
+        table = {
+            "Services": [{**service, "Tasks": [task]}],
+            "Secrets": [],
+            "Suspect": [],
+            "Lost": [],
+        }
+        near, far = memory_stream_pair()
+        look = lambda: (json.loads(json.dumps(table)), partial(changed.wait_beyond, changed.rung))  # noqa: E731
+        nursery.start_soon(follower.serve, far, look)
+        nursery.start_soon(site.feed.follow, Mock(upgrade=AsyncMock(return_value=near)))
+        await eventually(lambda: len(site.feed.tasks) == 1)
+        await client.send_all(request())
+        await eventually(lambda: site.open)
 
-
-async def test_a_node_that_answers_for_a_task_that_does_not_is_back(
-    autojump_clock: MockClock,
-) -> None:
-    daemon = Pretended()
-    connector = Connector(cast(Daemon, daemon))
-    for is_lost in (True, False):
-        daemon.lost = {"far": LOSS_SECONDS} if is_lost else {}
-        with pytest.raises(Refused):
-            await connector.connect("far", "of-far", 80)
-        assert connector.avoids("of-far") == is_lost
+        follower.note_change(5)  # of something else
+        changed.ring()
+        await eventually(lambda: follower.limit(6) == 6)
+        task["Ready"] = False
+        follower.note_change(6)
+        changed.ring()
+        await eventually(lambda: not site.feed.tasks["1"].is_ready)
+        await wait_all_tasks_blocked(0.01)
+        assert follower.limit(7) == 6
+        go.set()
+        await eventually(lambda: follower.limit(7) == 7)
+        assert (await until(client)).endswith(b"ok")
+        await eventually(lambda: not site.open)
 
 
 async def test_a_port_that_is_taken_for_a_host_is_told_once(
-    site: Site, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
-    site.labels["swarmlet.routes"] = "shop, 8080"
-    for _ in range(2):
-        assert (await site.post())[0] == 200
-        await trio.sleep(2 * FRESH_SECONDS)
+    async with serving("ingress", saying(OK)) as site:
+        for ready in (1, 2):
+            site.tell(site.service(ready, routes="shop, 8080"))
     assert caplog.text.count("for a port of all hosts write `/ 8080`") == 1
 
 
-@pytest.mark.parametrize(("route", "status"), [("shop", 200), ("shop/other, /", 503)])
-async def test_a_request_follows_its_route_to_another_service(
-    site: Site, autojump_clock: MockClock, route: str, status: int
+@pytest.mark.parametrize(
+    ("target", "rest"),
+    [(PATH + b"/a?b=/c", b"/web/a?b=/c"), (b"/function?b", b"/?b"), (b"/%66unction/", b"/")],
+)
+async def test_a_prefix_is_stripped(target: bytes, rest: bytes) -> None:
+    heard: list[bytes] = []
+    async with serving("ingress", saying(OK, heard)) as site:
+        site.tell(site.service(1, routes=f"{ROUTE} strip"))
+        await site.status(target=target)
+    assert heard[0].split()[1] == rest
+    assert b"X-Forwarded-Prefix: /function\r\n" in heard[0]
+
+
+async def test_a_client_stays_with_its_task_while_that_is_ready() -> None:
+    async with serving("ingress", saying(OK)) as site:
+        site.tell(site.service(1, 2, routes=f"{ROUTE} sticky"))
+        (cookie,) = re.findall(rb"Set-Cookie: ([^;]+)", await site.exchange(request()))
+        (first,) = site.accepted
+        for _ in range(4):
+            assert b"Set-Cookie" not in await site.exchange(request(b"Cookie: a=b; " + cookie))
+        assert site.accepted == {first: 5}
+        site.tell(site.service(3 - first, routes=f"{ROUTE} sticky"))
+        assert b"Set-Cookie" in await site.exchange(request(b"Cookie: " + cookie))
+
+
+@pytest.mark.parametrize(
+    ("allowed", "trusted", "status"),
+    [
+        ("127.0.0.1", (), 200),
+        ("10.0.0.0/8", (), 403),
+        ("10.0.0.0/8", ("127.0.0.1",), 200),
+        ("192.0.2.1", ("127.0.0.1",), 403),
+    ],
+)
+async def test_an_allow_list_believes_only_trusted_proxies(
+    allowed: str, trusted: tuple[str, ...], status: int
 ) -> None:
-    await site.post()
-    site.name, site.labels["swarmlet.routes"] = "green", route
-    site.tasks, site.listening = {"new": "running"}, {"new"}
-    assert (await site.post())[0] == status
+    async with serving("ingress", saying(OK), trusted=trusted) as site:
+        site.tell(site.service(1, routes=f"{ROUTE} allow=::1 allow={allowed}"))
+        assert await site.status(b"X-Forwarded-For: 192.0.2.1, 10.0.0.1") == status
 
 
-@pytest.mark.parametrize(("failure", "status"), [(Broken, 502), (trio.TooSlowError, 504)])
-async def test_a_failure_names_the_service_that_was_asked(
-    site: Site, autojump_clock: MockClock, failure: type[Exception], status: int
+@pytest.mark.parametrize(
+    ("content", "login", "status"),
+    [
+        (b"ann:one\r\nbob:t:wo\n", b"bob:t:wo", 200),
+        (b"ann:one\n", b"ann:two", 401),
+        (b"ann:one\n\n", b"", 401),
+        (b"ann:$apr1$abc", b"ann:$apr1$abc", 503),
+        (b"", b"", 503),
+        (None, b"ann:one", 503),
+    ],
+)
+async def test_a_route_with_logins_is_closed_to_others(
+    content: bytes | None, login: bytes, status: int
 ) -> None:
-    await site.post()
-    site.name, site.tasks, site.listening = "green", {"new": "running"}, {"new"}
-    with patch.object(proxy, "relay", side_effect=failure):
-        assert (await site.post())[0] == status
-    assert site.refusal.startswith(b"service green did not answer")
+    secrets = () if content is None else (Secret("staff", {}, content),)
+    async with serving("ingress", saying(OK)) as site:
+        site.tell(site.service(1, routes=f"{ROUTE} auth=staff"), secrets=secrets)
+        assert await site.status(b"Authorization: Basic " + b64encode(login)) == status
 
 
-@pytest.mark.parametrize("desired", ["running", "complete"], ids=["service", "job"])
-@pytest.mark.parametrize(("before", "port"), [("shop 90", 90), ("other 90", 80), ("?", 80)])
-async def test_a_task_that_awaits_its_update_keeps_its_port(
-    nursery: trio.Nursery, desired: str, before: str, port: int
-) -> None:
-    class Updating(Pretended):
-        async def ask(self, method: str, path: str, document: Any = None, **query: Any) -> Any:
-            rows, filters = await super().ask(method, path), query["filters"]
-            if path == "/services":
-                return [rows[0] | {"PreviousSpec": {"Labels": {"swarmlet.routes": before}}}]
-            rows = rows[1:] if "_up-to-date" in filters else rows
-            return rows if desired in filters["desired-state"] else []
+@pytest.mark.parametrize(
+    "target",
+    [
+        b"//admin",
+        b"/./admin",
+        b"/admin;x/",
+        b"/a/../admin",
+        b"/%61dmin",
+        b"/\\admin",
+        b"/%2fadmin",
+        b"/admin#",
+    ],
+)
+async def test_no_spelling_of_a_path_gets_around_its_guard(target: bytes) -> None:
+    async with serving("ingress", saying(OK)) as site:
+        site.tell(site.service(1, routes="/ {}, /admin {} allow=192.0.2.1"))
+        assert await site.status(target=target) in (400, 403)
+        assert await site.status(target=b"//other;x") == 200
 
-    daemon = Updating()
-    daemon.tasks["new"] = "running"
-    table = Table(cast(Daemon, daemon))
-    nursery.start_soon(table.follow)
-    await table.refresh()
-    assert {one.task: one.port for one in table.places(table.routes)} == {"old": port, "new": 80}
 
-
-async def test_with_a_watch_routes_are_listed_only_after_a_change(
-    site: Site, autojump_clock: MockClock
-) -> None:
-    site.changed = trio.Event()
-    for _ in range(2):  # the first look may begin before the watch does
-        await site.post()
-        await trio.sleep(FRESH_SECONDS)
-    before = site.lists
-    await trio.sleep(10 * FRESH_SECONDS)
-    assert ((await site.post())[0], site.lists) == (200, before)
-    site.labels["swarmlet.routes"] = "other"
-    site.changed.set()
-    await trio.sleep(0.01)
-    assert (await site.post())[0] == 404
+async def test_a_challenge_is_answered_before_any_route() -> None:
+    answer = Secret("challenge", {"swarmlet.acme-challenge": "token"}, b"token.proof")
+    async with serving("ingress", saying(OK)) as site:
+        site.tell(site.service(1, routes="/ {} allow=192.0.2.1"), secrets=(answer,))
+        said = await site.exchange(request(target=b"/.well-known/acme-challenge/token"))
+    assert said.endswith(b"\r\n\r\ntoken.proof")

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from swarmlet.addons.ingress.routes import choose, read_routes
+from swarmlet.addons.ingress.table import Index
 from swarmlet.fields.errors import SpecError
+from swarmlet.model.routes import read_routes
 
 ROUTES = [
     *read_routes("any", "/ 9000"),
@@ -33,12 +34,26 @@ ROUTES = [
     ],
 )
 def test_the_nearest_host_and_then_the_longest_path_count(host: str, path: str, port: int) -> None:
-    assert [route.port for route in choose(ROUTES, host, path)] == [port]
+    assert [route.port for route in Index(ROUTES).find(host, path) or ()] == [port]
 
 
-@pytest.mark.parametrize("text", ["shop.example.com 80 81", "a b", "x 70000", "*a.example", "a:80"])
+@pytest.mark.parametrize(
+    "text", ["shop.example.com 80 81", "a b", "x 70000", "*a.example", "a:80", "a 80 stiky"]
+)
 def test_what_is_no_route_is_refused(text: str) -> None:
     with pytest.raises(
         SpecError, match=r"is not a route; write for example shop.example.com/api 8080"
     ):
         read_routes("web", text)
+
+
+def test_options_are_read_as_they_are_written() -> None:
+    options = "http h2c strip sticky allow=10.0.0.0/8 allow=::1 auth=staff"
+    (route,) = read_routes("web", f"shop/api 81 {options}")
+    assert (route.port, " ".join(route.options)) == (81, options)
+
+
+@pytest.mark.parametrize("options", ["allow=10.0.0.0/33", "allow=lan", "auth=a auth=b"])
+def test_a_guard_that_cannot_be_kept_is_refused(options: str) -> None:
+    with pytest.raises(SpecError):
+        read_routes("web", f"shop 80 {options}")

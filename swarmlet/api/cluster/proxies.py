@@ -1,0 +1,150 @@
+"""The ingress and the function gateway, whose {name} is `ingress` or `functions`.
+
+POST /swarmlet/proxies/{name}            enable it, or replace its settings
+DELETE /swarmlet/proxies/{name}          disable it
+GET /swarmlet/proxies/{name}             its settings, and its state on each node that is to run it
+GET /swarmlet/proxies/{name}/state       for the leader: its state on this node
+GET /swarmlet/routes                     the routed services and their tasks, as this node has them
+POST /swarmlet/routes/follow             the same whenever it changes (101; daemon/proxyfeed.py)
+POST /swarmlet/functions/{id}/scale      for a gateway, also on a worker: change a function's size
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from swarmlet.api.cluster.lookup import find_service
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.idempotency import Once
+from swarmlet.api.http.rights import Right
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, Response, Upgraded, json_response
+from swarmlet.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
+from swarmlet.manager import levels
+from swarmlet.manager.errors import ControlError
+from swarmlet.manager.kinds import Delete
+from swarmlet.model import Node, Proxy, Replicated, Table
+from swarmlet.model.proxies import FUNCTIONS, LEVEL, PROXIES, read_proxy, runs_on, write_proxy
+from swarmlet.model.routes import FUNCTION, FUNCTION_REPLICAS_MAX, FUNCTION_USED
+from swarmlet.util.waiting import for_each
+
+_PATH = "/swarmlet/proxies/{name}"
+#: Seconds that a node has to tell its state, besides the round trips.
+ANSWER_SECONDS = 2.0
+ASKED_AT_ONCE = 32
+ANSWER_BYTES_MAX = 256 * 1024
+
+
+def _name_in(call: Call) -> str:
+    if (name := call.params["name"]) not in PROXIES:
+        raise ApiError(404, f"the proxies are {' and '.join(PROXIES)}")
+    return name
+
+
+async def enable(call: Call) -> None:
+    proxy = read_proxy(_name_in(call), await call.request.body.json())
+    levels.require(call.view.state, LEVEL, "the built-in ingress and gateway")
+    await call.control.put(proxy)
+
+
+async def disable(call: Call) -> None:
+    await call.control.delete(Delete(table=Table.PROXY, ids=(_name_in(call),)))
+
+
+async def inspect(call: Call) -> Answer:
+    name, view = _name_in(call), call.view
+    proxy: Proxy | None = view.state.find(Table.PROXY, name)
+    if proxy is None:
+        return json_response({"Enabled": False, "Nodes": []})
+    nodes: list[dict[str, str]] = []
+
+    async def ask(node: Node) -> None:
+        state, error = "unreachable", ""
+        seconds = ANSWER_SECONDS + CALL_ROUND_TRIPS * call.node.round_trip(node.id)
+        with trio.move_on_after(seconds), suppress(ControlError, SpecError, OSError, Broken):
+            if view.is_up(node.id):
+                told = await _state_from(call, node, name)
+                state, error = told.text("State"), told.text("Error")
+                if told.integer("Version") != proxy.version:
+                    state, error = "starting", ""
+        host = node.spec.name or node.facts.hostname
+        nodes.append({"ID": node.id, "Name": host, "State": state, "Error": error})
+
+    chosen = [node for node in view.state.nodes.values() if runs_on(proxy, node)]
+    await for_each(chosen, ask, at_once=ASKED_AT_ONCE)
+    nodes.sort(key=lambda node: node["Name"])
+    return json_response({"Enabled": True, "Settings": write_proxy(proxy), "Nodes": nodes})
+
+
+def _state_here(call: Call, name: str) -> dict[str, Any]:
+    proxy, error = call.node.proxies.state_of(name)
+    state = "starting" if error is None else "failed" if error else "running"
+    return {"Version": proxy.version if proxy else 0, "State": state, "Error": error or ""}
+
+
+async def _state_from(call: Call, node: Node, name: str) -> Fields:
+    if node.id == call.node.status.node_id:
+        return Fields(_state_here(call, name))
+    stream = await call.node.dial_api(node.id, looks=True)
+    status, document = await fetch(
+        stream, f"/swarmlet/proxies/{name}/state", bytes_max=ANSWER_BYTES_MAX
+    )
+    if status != 200:
+        raise Broken(f"status {status}")
+    return Fields(document)
+
+
+async def state(call: Call) -> Answer:
+    return json_response(_state_here(call, _name_in(call)))
+
+
+async def routes(call: Call) -> Answer:
+    return json_response(call.node.proxies.table(with_secrets=call.request.query.flag("secrets")))
+
+
+async def follow(call: Call) -> Answer:
+    query = call.request.query
+    return Upgraded(call.node.proxies.follow(query.text("as"), with_secrets=query.flag("secrets")))
+
+
+async def scale_function(call: Call) -> Answer:
+    """The body is a service's spec, of which only the size and the gateways' own label count."""
+    body, state, peer = await call.request.body.json(), call.view.state, call.request.peer
+    gateway = state.find(Table.PROXY, FUNCTIONS)
+    if call.masked and not (peer and runs_on(gateway, state.nodes.get(peer.node))):
+        raise ApiError(403, "a worker may scale functions only if it runs the gateway")
+    service = find_service(state, call.params["id"])
+    spec = service.spec
+    if FUNCTION not in spec.labels or not isinstance(spec.mode, Replicated):
+        raise ApiError(400, f"service {spec.name} is not a function with replicas")
+    fields = Fields(body)
+    mode = fields.child("Mode")
+    size = mode and mode.child("Replicated")
+    replicas = size.integer("Replicas") if size else -1
+    if not 0 <= replicas <= FUNCTION_REPLICAS_MAX:
+        raise ApiError(400, f"Mode.Replicated.Replicas: give 0 to {FUNCTION_REPLICAS_MAX}")
+    labels = {**spec.labels, FUNCTION_USED: fields.text_map("Labels").get(FUNCTION_USED, "")[:64]}
+    await call.control.update_service(
+        service.id,
+        dataclasses.replace(spec, mode=Replicated(replicas), labels=labels),
+        version=call.request.query.number("version", -1),
+        autoscaled=True,
+        ask_registry=False,
+    )
+    return Response(204)
+
+
+ROUTES = (
+    Route("POST", _PATH, Once(enable, 204), Right.MANAGE),
+    Route("DELETE", _PATH, Once(disable, 204), Right.MANAGE),
+    Route("GET", _PATH, inspect, Right.MANAGE),
+    Route("GET", f"{_PATH}/state", state, Right.NODE),
+    Route("GET", "/swarmlet/routes", routes, Right.HOST),
+    Route("POST", "/swarmlet/routes/follow", follow, Right.HOST),
+    Route("POST", "/swarmlet/functions/{id}/scale", scale_function, Right.OWN),
+)

@@ -1,0 +1,208 @@
+"""Runs the ingress and the function gateway where they are enabled. Loaded only where one is used.
+
+Each is a helper process (runtime/helperprocess.py), so it outlives the daemon. All that it needs is
+in the stored assignment, so it starts again after a boot without a manager.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from swarmlet.agent.agent import Agent
+from swarmlet.cluster.session import ClusterView, Kind, ProxySecret
+from swarmlet.cluster.store import Store
+from swarmlet.daemon.gossip import NodeGossip
+from swarmlet.daemon.proxyfeed import Follower
+from swarmlet.daemon.proxytable import write_secrets, write_services
+from swarmlet.http.exchange import ApiError
+from swarmlet.model import Proxy, Table
+from swarmlet.model.proxies import INGRESS, PROXIES, write_proxy
+from swarmlet.runtime.helperprocess import HelperProcess, Program
+from swarmlet.util.waiting import Notifier, wait_any
+lazy from swarmlet.manager.routing import proxy_secrets
+
+logger = logging.getLogger(__name__)
+
+#: As the daemon's own: the kernel is to kill a container before the way to all of them.
+OOM_SCORE_ADJ = -500
+
+
+async def end_proxies(run_dir: Path) -> None:
+    """After the node has ended for good."""
+    for name in PROXIES:
+        await _stop(run_dir, name)
+
+
+async def _stop(run_dir: Path, name: str) -> None:
+    try:
+        await HelperProcess(run_dir, Program(name, "")).stop()
+    except OSError as exc:
+        logger.warning("proxy not stopped name=%s reason=%s", name, exc)
+
+
+class NodeProxies:
+    """*store* returns the replicated state's, on a manager that has it."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        gossip: NodeGossip,
+        *,
+        store: Callable[[], Store | None],
+        run_dir: Path,
+        socket_path: Path,
+    ) -> None:
+        self._agent, self._gossip, self._store = agent, gossip, store
+        self._run_dir, self._socket_path = run_dir, socket_path
+        self._changed = Notifier()
+        self._followers: dict[Follower, trio.CancelScope] = {}
+        self._has_ended = False
+        #: A manager's, and the tables that they were read from.
+        self._secrets: tuple[object, object, Mapping[str, ProxySecret]] = None, None, {}
+
+    def assigned(self) -> None:
+        for follower in self._followers:
+            follower.note_change(self._agent.network.applied)
+        self._changed.ring()
+
+    def poke(self) -> None:
+        """Gossip has another verdict on a node."""
+        self._changed.ring()
+
+    def limit(self, applied: int) -> int:
+        """Return up to which index the proxies have followed too, of those that are *applied*."""
+        return min((one.limit(applied) or applied for one in self._followers), default=applied)
+
+    # The processes.
+
+    async def run(self) -> None:
+        """Until cancelled, which leaves the processes running."""
+        self._has_ended = False
+        try:
+            async with trio.open_nursery() as nursery:
+                for name in PROXIES:
+                    nursery.start_soon(self._supervise, name)
+        finally:
+            self._has_ended = True
+            for scope in self._followers.values():
+                scope.cancel()
+
+    def _settings(self, name: str) -> Proxy | None:
+        return self._agent.assignment.find(Kind.PROXY, name, Proxy)
+
+    def _arguments(self, name: str) -> tuple[str, ...]:
+        if (settings := self._settings(name)) is None:
+            return ()
+        # Another choice of nodes does not restart it on those that stay.
+        document = write_proxy(settings) | {"NodeLabel": ""}
+        return f"unix://{self._socket_path}", json.dumps(document)
+
+    async def _supervise(self, name: str) -> None:
+        # Without a journal nothing is known, and a process that runs stays until a manager speaks.
+        while self._agent.cluster() is None:
+            await self._changed.wait()
+        while True:
+            arguments = self._arguments(name)
+            async with trio.open_nursery() as nursery:
+                if arguments:
+                    module = f"swarmlet.addons.{name}"
+                    program = Program(name, module, arguments, oom_score_adj=OOM_SCORE_ADJ)
+                    nursery.start_soon(HelperProcess(self._run_dir, program).run)
+                else:
+                    await _stop(self._run_dir, name)
+                while self._arguments(name) == arguments:
+                    await self._changed.wait()
+                nursery.cancel_scope.cancel()
+
+    def state_of(self, name: str) -> tuple[Proxy | None, str | None]:
+        """Return its settings here; and why it does not serve, "" if it does, None if it starts."""
+        arguments = self._arguments(name)
+        errors = (one.error for one in self._followers if arguments and one.name == arguments[1])
+        return self._settings(name), next(errors, None)
+
+    # What they follow.
+
+    def _check_told(self) -> None:
+        if self._store() is None and not any(map(self._settings, PROXIES)):
+            raise ApiError(
+                503,
+                "this node does not know the routes: only managers do, and the nodes on which "
+                "`swarmlet ingress enable` or `swarmlet function enable` runs a proxy",
+            )
+
+    def table(self, *, with_secrets: bool) -> dict[str, Any]:
+        """Raises ApiError."""
+        self._check_told()
+        network, gossip = self._agent.network, self._gossip
+        services = write_services(
+            self._agent.assignment,
+            own=network.node,
+            own_address=str(network.gateway[1]),
+            serving=network.serving,
+            alive=gossip.serving,
+        )
+        return {
+            "Services": services,
+            "Secrets": write_secrets(self._secrets_here().values()) if with_secrets else [],
+            "Suspect": sorted(gossip.suspects),
+            "Lost": sorted(gossip.silent),
+        }
+
+    def _secrets_here(self) -> Mapping[str, ProxySecret]:
+        """A manager is assigned none unless it runs the ingress, so that autolock protects them."""
+        store = self._store()
+        if store is None or self._settings(INGRESS) is not None:
+            records = self._agent.assignment.records.items()
+            return {key.id: one for key, one in records if key.kind is Kind.PROXY_SECRET}
+        secrets, services = map(store.state.tables.get, (Table.SECRET, Table.SERVICE))
+        if self._secrets[0] is not secrets or self._secrets[1] is not services:
+            self._secrets = secrets, services, proxy_secrets(store.state)
+        return self._secrets[2]
+
+    def follow(
+        self, name: str, *, with_secrets: bool
+    ) -> Callable[[trio.abc.Stream], Awaitable[None]]:
+        """Return what serves a follower. An enabled one has its settings as *name*.
+
+        Raises ApiError.
+        """
+        self._check_told()
+        return partial(self._serve, Follower(name, self._agent.link.poke), with_secrets)
+
+    async def _serve(self, follower: Follower, with_secrets: bool, stream: trio.abc.Stream) -> None:
+        if self._has_ended:
+            return
+        try:
+            with trio.CancelScope() as self._followers[follower]:
+                # Before the tasks of this node are adopted, none of them would count as ready.
+                await self._agent.network.wait_open()
+                await follower.serve(stream, partial(self._look, with_secrets))
+        finally:
+            del self._followers[follower]
+            self._agent.link.poke()
+
+    def _look(
+        self, with_secrets: bool
+    ) -> tuple[dict[str, Any] | None, Callable[[], Awaitable[None]]]:
+        network, store, gossip = self._agent.network, self._store(), self._gossip
+        waits = [
+            partial(self._changed.wait_beyond, self._changed.rung),
+            partial(gossip.changed.wait_beyond, gossip.changed.rung),
+        ]
+        if self._agent.assignment.remembered:
+            waits.append(partial(network.wait_wished, network.wished))
+        if store is not None and with_secrets and self._settings(INGRESS) is None:
+            waits.append(partial(store.wait_beyond, store.state.index))
+        is_told = next(self._agent.assignment.all(Kind.CLUSTER, ClusterView), None) is not None
+        try:
+            table = self.table(with_secrets=with_secrets) if is_told else None
+        except ApiError:  # it was just disabled, and serves what it knows until it has stopped
+            table = None
+        return table, partial(wait_any, waits)

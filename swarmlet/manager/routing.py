@@ -1,0 +1,124 @@
+"""What the managers do for the ingress and the function gateway. Pure.
+
+Both reach tasks on the ingress network, where every node has an address and no task can reach
+another. So a routed service is on that network, as if it published a port. All nodes know its tasks
+there and whether they are ready. The nodes that run a proxy are told the routes besides, and so are
+the managers, on which one may be started by hand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from operator import attrgetter
+
+from swarmlet.cluster.session import HostTask, ProxySecret, RouteView
+from swarmlet.cluster.state import ClusterState
+from swarmlet.manager.decisions import Attach, Decisions
+from swarmlet.manager.errors import Conflicting
+from swarmlet.manager.filters import VersionId
+from swarmlet.manager.view import View, is_wanted
+from swarmlet.model import (
+    CERTIFICATE,
+    HOST_NETWORK,
+    Protocol,
+    Proxy,
+    PublishMode,
+    Service,
+    Table,
+    Task,
+)
+from swarmlet.model.proxies import listeners_of
+from swarmlet.model.routes import CHALLENGE, FUNCTION, LABEL, is_routed, valid_routes
+
+
+def admit(state: ClusterState, asked: Proxy) -> Proxy:
+    """Refuse ports that the swarm uses otherwise on every node. Raises Conflicting."""
+    ports = {port for _, port, _ in listeners_of(asked)}
+    for service in state.services.values():
+        for port in service.ports:
+            is_everywhere = port.mode is PublishMode.INGRESS and not (port.ip or port.iface)
+            if port.published in ports and port.protocol is Protocol.TCP and is_everywhere:
+                raise Conflicting(
+                    f"port {port.published} is published by service {service.spec.name}; "
+                    "remove that port from it, or choose another one with --listen"
+                )
+    return asked
+
+
+def routed_services(state: ClusterState) -> list[Service]:
+    return [service for service in state.services.values() if is_routed(service.spec.labels)]
+
+
+class LateAddresses:
+    """Gives an address to the running tasks of a service that has got a route, without a restart.
+
+    Other tasks get theirs when they are placed, so there is work only after a service has changed.
+    """
+
+    def __init__(self) -> None:
+        self._settled: tuple[object, object] = None, None
+
+    def attach(self, view: View, *_: object) -> Decisions:
+        state, ingress = view.state, view.state.ingress
+        services = state.tables.get(Table.SERVICE)
+        if ingress is None or (self._settled[0] is services and self._settled[1] is ingress):
+            return Decisions()
+        routed = {service.id for service in routed_services(state)}
+        lacking = [
+            Attach(task)
+            for task in (state.tasks.values() if routed else ())
+            if task.service in routed and task.node and is_wanted(task)
+            if all(endpoint.network != ingress.id for endpoint in task.endpoints)
+            if (template := state.template_of(task)) and not template.network_mode
+        ]
+        if not lacking:
+            self._settled = services, ingress
+        return Decisions(lacking)
+
+
+def depend_on_tasks(services: list[Service], versions: frozenset[VersionId]) -> list[Service]:
+    """Those whose RouteView names tasks, or may. *versions* are those that have tasks."""
+    current = {(service.id, service.spec_version) for service in services}
+    updating = {id_ for id_, _ in versions - current}
+    return [one for one in services if one.id in updating or one.spec.task.network_mode]
+
+
+def route_views(view: View, services: list[Service], *, with_tasks: bool) -> Iterator[RouteView]:
+    state = view.state
+    tasks: dict[str, list[Task]] = {one.id: [] for one in services} if with_tasks else {}
+    for task in state.tasks.values() if tasks else ():
+        if task.service in tasks and task.node and task.outcome is None:
+            tasks[task.service].append(task)
+    for service in services:
+        own = sorted(tasks.get(service.id, ()), key=attrgetter("id"))
+        routes, previous = service.spec.labels.get(LABEL, ""), service.previous_spec
+        before = previous.labels.get(LABEL, "") if previous else ""
+        older = (task.id for task in own if task.spec_version != service.spec_version)
+        outdated = tuple(older) if before not in ("", routes) else ()
+        yield RouteView(
+            id=service.id,
+            name=service.spec.name,
+            routes=routes,
+            is_function=FUNCTION in service.spec.labels,
+            routes_before=before if outdated else "",
+            outdated=outdated,
+            on_host=tuple(
+                HostTask(task.id, task.node, view.is_ready(task))
+                for task in own
+                if (template := state.template_of(task)) and template.network_mode == HOST_NETWORK
+            ),
+        )
+
+
+def proxy_secrets(state: ClusterState) -> Mapping[str, ProxySecret]:
+    """The secrets that an ingress needs, by id: certificates, answers to challenges, and logins."""
+    labels = (service.spec.labels.get(LABEL, "") for service in state.services.values())
+    named = {route.logins for text in labels if "auth=" in text for route in valid_routes(text)}
+    return {
+        row.id: ProxySecret(
+            name=row.name, labels=row.labels, data=row.data, created_at=row.created_at
+        )
+        for row in state.rows(Table.SECRET).values()
+        if not row.removed
+        and (CERTIFICATE in row.labels or CHALLENGE in row.labels or row.name in named)
+    }

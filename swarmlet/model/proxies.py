@@ -1,0 +1,96 @@
+"""The settings of the ingress and of the function gateway, which nodes run by themselves. Pure."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address, ip_network
+from typing import Any, Final
+
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.model.objects import Node, Proxy
+
+INGRESS: Final = "ingress"
+FUNCTIONS: Final = "functions"
+PROXIES: Final = INGRESS, FUNCTIONS
+#: The level that brought them: a node of an older release runs none.
+LEVEL: Final = 25
+#: Of the trusted proxies, and of the hosts for callbacks.
+ENTRIES_MAX: Final = 256
+
+
+def parse_listen(text: str, flag: str) -> tuple[str, int]:
+    """Read ADDRESS:PORT; without an address it is all of IPv4 and IPv6. Raises SpecError."""
+    address, colon, port = text.rpartition(":")
+    address = "127.0.0.1" if address == "localhost" else address.strip("[]")
+    try:
+        if address:
+            ip_address(address)
+        if not (colon and port.isascii() and port.isdecimal() and int(port) < 65_536):
+            raise ValueError
+    except ValueError:
+        raise SpecError(flag, f"{text[:60]} is not ADDRESS:PORT, such as 0.0.0.0:80") from None
+    return address, int(port)
+
+
+def read_proxy(name: str, document: Any) -> Proxy:
+    """Raises SpecError, which names the flag."""
+    fields = Fields(document)
+    proxy = Proxy(
+        id=name,
+        node_label=fields.text("NodeLabel"),
+        listen=fields.text("Listen"),
+        listen_tls=fields.text("ListenTLS") if name == INGRESS else "",
+        trusted=tuple(fields.texts("TrustedProxies")),
+        access_log=fields.flag("AccessLog"),
+        timeout=fields.integer("Timeout") / 1e9 if name == FUNCTIONS else 0.0,
+        callbacks=tuple(fields.texts("AllowedCallbacks")) if name == FUNCTIONS else (),
+    )
+    fields.done()
+    if not listeners_of(proxy):
+        raise SpecError("--listen", "is empty, so nothing would be served")
+    if proxy.listen == proxy.listen_tls and not proxy.listen.endswith(":0"):
+        raise SpecError("--listen-tls", "needs another port than --listen")
+    if proxy.node_label.startswith("=") or len(proxy.node_label) > 512:
+        raise SpecError("--node-label", "is not KEY or KEY=VALUE")
+    if name == FUNCTIONS and proxy.timeout <= 0:
+        raise SpecError("--timeout", "must be more than 0")
+    if max(len(proxy.trusted), len(proxy.callbacks)) > ENTRIES_MAX:
+        raise SpecError("--trusted-proxy", f"at most {ENTRIES_MAX} can be given")
+    for subnet in proxy.trusted:
+        try:
+            ip_network(subnet, strict=False)
+        except ValueError:
+            reason = f"{subnet[:60]} is not an address or a subnet"
+            raise SpecError("--trusted-proxy", reason) from None
+    for callback in proxy.callbacks:
+        if "/" in callback or len(callback) > 260:
+            raise SpecError("--allow-callback", f"{callback[:60]} is not HOST or HOST:PORT")
+    return proxy
+
+
+def write_proxy(proxy: Proxy) -> dict[str, Any]:
+    document = {
+        "NodeLabel": proxy.node_label,
+        "Listen": proxy.listen,
+        "TrustedProxies": list(proxy.trusted),
+        "AccessLog": proxy.access_log,
+    }
+    if proxy.id == INGRESS:
+        return document | {"ListenTLS": proxy.listen_tls}
+    timeout = round(proxy.timeout * 1e9)
+    return document | {"Timeout": timeout, "AllowedCallbacks": list(proxy.callbacks)}
+
+
+def listeners_of(proxy: Proxy) -> list[tuple[str, int, bool]]:
+    """Return each address and port, and whether it has TLS. Raises SpecError."""
+    given = (proxy.listen, "--listen", False), (proxy.listen_tls, "--listen-tls", True)
+    return [(*parse_listen(text, flag), is_tls) for text, flag, is_tls in given if text]
+
+
+def runs_on(proxy: Proxy | None, node: Node | None) -> bool:
+    """A witness runs none, since it is to hold no data, and the ingress has private keys."""
+    if proxy is None or node is None or node.witness or node.facts.schema < LEVEL:
+        return False
+    key, has_value, value = proxy.node_label.partition("=")
+    labels = node.spec.labels
+    return not key or (labels.get(key) == value if has_value else key in labels)
