@@ -29,6 +29,8 @@ PLAIN, GLUSTER = "plain", "GlusterFS"
 ROUNDS, SECONDS = 5, 2
 VOLUME_BYTES, DISK_BYTES = 2048 * MIB, 3072 * MIB
 FLUSH_SECONDS = 0.004
+#: For one step of setting up PostgreSQL, which takes minutes on GlusterFS on a busy machine.
+SETUP_SECONDS = 600
 #: GlusterFS refuses bricks on 127.0.0.1. This address exists only in the benchmark's namespace.
 ADDRESS = "192.0.2.1"
 
@@ -127,12 +129,12 @@ def postgresql(directory: Path, sockets: Path) -> Iterator[Callable[[int], float
     for path in (data, sockets):
         path.mkdir(mode=0o700)
         shutil.chown(path, "postgres")
-    run(*user, programs / "initdb", "--no-sync", data)
+    run(*user, programs / "initdb", "--no-sync", data, within=SETUP_SECONDS)
     control = [*user, programs / "pg_ctl", "-D", data, "-l", sockets / "log"]
     run(*control, "-o", f"-k {sockets} -h ''", "start")
     try:
         pgbench = [*user, programs / "pgbench", "-h", sockets]
-        run(*pgbench, "--initialize", "--scale=8")
+        run(*pgbench, "--initialize", "--scale=8", within=SETUP_SECONDS)
         run("sync", "-f", directory)
 
         def rate(clients: int) -> float:
@@ -141,7 +143,7 @@ def postgresql(directory: Path, sockets: Path) -> Iterator[Callable[[int], float
 
         yield rate
     finally:
-        run(*control, "--mode=fast", "stop")
+        run(*control, "--mode=fast", f"--timeout={SETUP_SECONDS}", "stop", within=SETUP_SECONDS)
 
 
 def small_files(directory: Path) -> float:

@@ -40,8 +40,8 @@ PATIENCE = 60.0
 EXT4_IOC_SHUTDOWN, NO_LOG_FLUSH = 0x8004587D, 2
 
 
-def run(*argv: object) -> str:
-    done = subprocess.run([*map(str, argv)], capture_output=True, text=True, timeout=PATIENCE)
+def run(*argv: object, within: float = PATIENCE) -> str:
+    done = subprocess.run([*map(str, argv)], capture_output=True, text=True, timeout=within)
     assert done.returncode == 0, f"{argv}: {done.stdout}{done.stderr}"
     return done.stdout.strip()
 
