@@ -52,7 +52,7 @@ from swarmlet.engine.records import (
 from swarmlet.engine.run import Checks
 from swarmlet.engine.spec import MARK
 from swarmlet.engine.state import EngineState
-from swarmlet.engine.volumes.mounts import may_wait, unmount_idle
+from swarmlet.engine.volumes.mounts import may_wait, unmount_idle, wait_until_mounted
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.errors import ImageError
 from swarmlet.network.controller import ATTACH_AT_ONCE, NetworkFailed
@@ -596,6 +596,8 @@ class Monitor:
         await container.wait_for_writer()
         # One that may wait for a server holds up no other start.
         is_apart = await may_wait(self._own.volumes, container.record)
+        if is_apart and not await wait_until_mounted(self._own.volumes, container.record, changed):
+            return
         turn = trio.Semaphore(1) if is_apart else self._starts
         with suppress(NoSuch):
             async with turn, self.hold(container, at_rest=True):

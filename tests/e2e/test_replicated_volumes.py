@@ -153,6 +153,8 @@ async def test_it_lasts_through_a_shutdown_without_managers_and_stays_after_leav
         )
         await eventually(lambda: "stopped" in h2.outside(data / "seen").read_text())
 
+        assert "local container not started" not in h2.log.read_text()  # it has waited
+
         # The lab leaves no loop device behind.
         (loop,) = _loop_devices(h2)
         attached = (loop.parents[1] / "diskseq").read_text()

@@ -13,6 +13,7 @@ import os
 import re
 from collections.abc import (
     AsyncIterator,
+    Awaitable,
     Callable,
     Collection,
     Iterable,
@@ -40,7 +41,7 @@ from swarmlet.runtime.mounttable import is_shared, mounts_around, read_mountinfo
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.unusable import BadVolume
-from swarmlet.util.waiting import Notifier, run_long
+from swarmlet.util.waiting import Notifier, run_long, wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -170,6 +171,28 @@ async def wait_for_replicated(
             with trio.move_on_after(math.inf if name in table.by_name else LOOK_EVERY):
                 await table.changed.wait_beyond(rung)
     raise BadVolume(obstacle.text if obstacle else f"volume {name} is not mounted")
+
+
+async def wait_until_mounted(
+    volumes: Volumes, record: ContainerRecord, until: Callable[[], Awaitable[None]]
+) -> bool:
+    """Wait for the replicated volumes of a container; return False if *until* returns first.
+
+    At boot they come after the containers, and a start that failed would use up a restart.
+    """
+    names = await trio.to_thread.run_sync(
+        lambda: [name for name in volumes_of(record) if volumes.is_replicated(name)]
+    )
+
+    async def wait() -> None:
+        while names:
+            tell = partial(logger.info, "local container waits id=%s reason=%s", record.id)
+            await wait_for_replicated(volumes, names[-1], tell)
+            names.pop()
+
+    if names:
+        await wait_any([wait, until])
+    return not names
 
 
 #: Two backups of one volume, or two copies out of one container, are two users.
