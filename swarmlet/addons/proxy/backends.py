@@ -32,6 +32,10 @@ KEEPALIVE = 30, 10, 3
 UNSENT_BYTES = 128 * 1024
 _TCP_NOTSENT_LOWAT = 25
 
+NOT_READY = (
+    "it has no task that is ready; a task must pass its health check, and listen on 0.0.0.0 and "
+    "not only on 127.0.0.1"
+)
 REFUSED = (
     "nothing listens on port {} of the task's address; a program that listens only on 127.0.0.1 "
     "cannot be reached, so make it listen on 0.0.0.0"
@@ -215,21 +219,21 @@ class Balancer:
 
     __slots__ = "_turn", "backends"
 
-    def __init__(self, backends: Sequence[Backend], turn: int = 0) -> None:
-        self.backends, self._turn = backends, turn
+    def __init__(self, backends: Sequence[Backend]) -> None:
+        self.backends, self._turn = backends, 0
 
     def choose(self) -> Backend | None:
         """Return None if all have just failed, or there is none."""
         backends, now = self.backends, monotonic()
         if not backends:
             return None
-        self._turn += 1
-        first, second = (backends[(self._turn + step) % len(backends)] for step in (0, 1))
+        turn = self._turn = (self._turn + 1) % len(backends)
+        first, second = backends[turn], backends[turn - 1]
         chosen = second if len(second.users) < len(first.users) else first
         if chosen.is_suspect or now < chosen.shunned_until:
             usable = [one for one in backends if now >= one.shunned_until and not one.is_lost]
             usable = [one for one in usable if not one.is_suspect] or usable
-            return usable[self._turn % len(usable)] if usable else None
+            return usable[turn % len(usable)] if usable else None
         return chosen
 
     def least_busy(self) -> Backend | None:
@@ -250,6 +254,6 @@ class Balancer:
     def failure(self) -> str:
         """Why choose() has found none."""
         if not self.backends:
-            return "it has no task that is ready"
+            return NOT_READY
         failures = (one.failure for one in self.backends if one.failure)
         return next(failures, "the nodes of its tasks do not answer")

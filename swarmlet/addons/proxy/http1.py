@@ -132,6 +132,8 @@ class _Request(Exchange):
 class ClientConnection(Receiver):
     """Hands one request after the other to *handle*."""
 
+    leaves_by_eof = True
+
     def __init__(self, link: Link, client: Client, handle: Callable[[Exchange], None]) -> None:
         self.link, self.client, self._handle = link, client, handle
         self.is_ending = False
@@ -235,7 +237,6 @@ class ClientConnection(Receiver):
 
     def on_data(self, data: bytes) -> None:
         if self._is_held or self._is_spoiled:
-            # It is read on only to notice that the client leaves.
             self.unparsed += data
             self.link.pause()
             return
@@ -571,6 +572,7 @@ class TaskConnection(Receiver):
         """Whether the task closed before the request arrived: its FIN acknowledges none of it."""
         if self._caller is None or self._has_spoken or not self._written:
             return False
+        self.link.release()
         answer = fcntl.ioctl(self.link.socket, termios.TIOCOUTQ, bytes(4))
         return bool(struct.unpack("i", answer)[0] >= self._written)
 

@@ -20,17 +20,23 @@ logger = logging.getLogger(__name__)
 READ_BYTES = 64 * 1024
 #: With so much unsent, whatever produces it is paused.
 FULL_BYTES = 64 * 1024
+#: A larger write does not wait for the end of its batch (Loop.holding).
+HELD_BYTES_MAX = 16 * 1024
 #: A peer that takes no byte for so many seconds is disconnected.
 SEND_SECONDS = 60.0
 #: Seconds between two checks of all deadlines. A timer for each would cost more than a request.
 CHECK_EVERY = 0.5
 #: Seconds for which events are handled before other Trio tasks have their turn.
 TURN_SECONDS = 0.005
+#: Seconds for which the next event is awaited without Trio, a turn of which costs as much as a
+#: request. A task's answer usually comes within them.
+BRIEF_SECONDS = 0.001
+EVENTS_AT_ONCE = 256
 #: A closing connection is read on, for so long after its last byte and in all. To close it with
 #: unread data would send a reset, which can destroy the answer before the peer has read it.
 LINGER_SECONDS, LINGER_SECONDS_MAX = 2.0, 30.0
 
-_IN, _OUT = select.EPOLLIN, select.EPOLLOUT
+_IN, _OUT, _ENDED = select.EPOLLIN, select.EPOLLOUT, select.EPOLLRDHUP
 _RESET = struct.pack("ii", 1, 0)
 
 
@@ -54,6 +60,9 @@ class Loop:
         self.watched: dict[int, Watched] = {}
         #: Each is checked every CHECK_EVERY seconds, as long as there is a link.
         self.timed: set[Timed] = set()
+        #: While a batch of events is handled: the links whose writes wait for its end. Each
+        #: write wakes another process, which would take the CPU and its caches in mid-batch.
+        self.holding: list[Link] | None = None
         self._is_checking = False
         self._nursery: trio.Nursery | None = None
 
@@ -105,7 +114,8 @@ class Loop:
 
     def _handle_events(self) -> None:
         poll, watched, until = self.epoll.poll, self.watched, monotonic() + TURN_SECONDS
-        while events := poll(0, 256):
+        while events := poll(0, EVENTS_AT_ONCE) or self._wait_briefly():
+            holding = self.holding = []
             # The owners are looked up first: a descriptor may be closed and used again meanwhile.
             for owner, mask in [(watched[fd], mask) for fd, mask in events]:
                 try:
@@ -113,8 +123,16 @@ class Loop:
                 except Exception:  # a bug, which must not end the other connections
                     logger.exception("connection failed")
                     owner.close()
+            self.holding = None
+            for link in holding:
+                link.release()
             if monotonic() > until:
                 return
+
+    def _wait_briefly(self) -> list[tuple[int, int]]:
+        if trio.lowlevel.current_statistics().tasks_runnable:
+            return []
+        return self.epoll.poll(BRIEF_SECONDS, EVENTS_AT_ONCE)
 
     async def _check_deadlines(self) -> None:
         while self.timed:
@@ -133,6 +151,8 @@ class Receiver:
     """What speaks a protocol on a link. None of its methods is called from within Link.write()."""
 
     __slots__ = ()
+    #: Whether on_eof() is to come also while the link is paused, without the data before it.
+    leaves_by_eof = False
 
     def on_data(self, data: bytes) -> None:
         pass
@@ -163,6 +183,7 @@ class Link:
         "_unsent",
         "deadline",
         "has_eof",
+        "held",
         "is_closed",
         "is_full",
         "loop",
@@ -177,6 +198,7 @@ class Link:
         self.is_closed = self.is_full = self.has_eof = False
         #: For whoever counts the links.
         self.on_close: Callable[[Link], None] | None = None
+        self.held = b""  # until the end of the batch
         self._unsent = bytearray()
         self._sent_at = self._linger_until = 0.0
         self._is_paused = self._is_ending = self._is_broken = False
@@ -186,6 +208,24 @@ class Link:
 
     def write(self, data: bytes) -> None:
         """It never fails. A broken connection shows when it is read, after what the peer sent."""
+        if self.held:
+            data, self.held = self.held + data, b""
+        elif (
+            (holding := self.loop.holding) is not None
+            and len(data) < HELD_BYTES_MAX
+            and not self._unsent
+        ):
+            self.held = data
+            holding.append(self)
+            return
+        self._send(data)
+
+    def release(self) -> None:
+        if data := self.held:
+            self.held = b""
+            self._send(data)
+
+    def _send(self, data: bytes) -> None:
         if self._is_broken:
             return
         if not self._unsent:
@@ -215,6 +255,7 @@ class Link:
 
     def write_eof(self) -> None:
         """End the output once all is sent, and go on reading."""
+        self.release()
         self._is_ending = True
         if not self._unsent:
             self._shut_down()
@@ -237,6 +278,7 @@ class Link:
     def close(self) -> None:
         if self.is_closed:
             return
+        self.release()
         self.is_closed = self._is_broken = True
         self.is_full, self._unsent = False, bytearray()
         self.loop.unwatch(self.socket.fileno())
@@ -261,6 +303,9 @@ class Link:
         if mask != _IN:
             if mask & _OUT and self._unsent:
                 self._flush()
+            if mask & _ENDED and self._is_paused and not self.is_closed:
+                self._read_eof()
+                return
             # An error or a hang-up is reported again and again, so then a paused link is read too.
             if not mask & ~_OUT:
                 return
@@ -321,7 +366,8 @@ class Link:
             self.deadline, self._linger_until = now + LINGER_SECONDS, now + LINGER_SECONDS_MAX
 
     def _update(self) -> None:
-        mask = (0 if self._is_paused or self.has_eof else _IN) | (_OUT if self._unsent else 0)
+        reading = _IN if not self._is_paused else _ENDED if self.receiver.leaves_by_eof else 0
+        mask = (0 if self.has_eof else reading) | (_OUT if self._unsent else 0)
         if mask != self._mask and not self.is_closed:
             self._mask = mask
             self.loop.epoll.modify(self.socket.fileno(), mask)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import logging
 import signal
@@ -95,6 +96,7 @@ async def serve(
             place = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
             print(f"{what} are served at {'https' if is_tls else 'http'}://{place}", flush=True)
         feed.report("")
+        gc.freeze()  # else each full collection would stall all requests to look at the modules
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:

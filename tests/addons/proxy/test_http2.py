@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import hashlib
+import logging
 import random
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
+from typing import Any, cast
 
 import grpc
 import pytest
@@ -18,9 +21,11 @@ from h2.connection import H2Connection
 from swarmlet.addons.proxy import exchange, http2
 from swarmlet.addons.proxy.server import open_listener
 from tests.addons.ingress.pairs import pair
-from tests.addons.proxy.sites import OK, PATH, keeping, request, saying, serving, silent
+from tests.addons.proxy.sites import KEPT, OK, PATH, keeping, request, saying, serving, silent
 from tests.lab.waiting import eventually
+from tests.seeds import run_seed
 
+FUZZED = 300
 HEAD = [(b":scheme", b"http"), (b":authority", b"shop.example.com")]
 
 
@@ -176,3 +181,49 @@ async def test_a_stream_that_is_not_read_is_reset(monkeypatch: pytest.MonkeyPatc
         client.ask()
         assert [await client.outcome(), await client.outcome()] == [b"200", b"ended"]
         await eventually(lambda: not site.open)
+
+
+async def test_damaged_requests_and_answers_end_only_their_connections(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    rng = random.Random(run_seed())
+
+    def damaged(whole: bytes) -> bytes:
+        data = bytearray(whole)
+        for _ in range(rng.randrange(3)):
+            at = rng.randrange(len(data))
+            data[at : at + rng.randrange(3)] = rng.choice([rng.randbytes(1), b"\r\n", b"0", b""])
+        return bytes(data)
+
+    chunked = b"Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n0\r\nA: b\r\n\r\n"
+    switched = b"HTTP/1.1 101 Go\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\nab"
+    answers = OK, KEPT, switched, b"HTTP/1.1 103 Early\r\n\r\nHTTP/1.1 200 OK\r\n" + chunked
+
+    async def serve(stream: trio.SocketStream) -> None:
+        while await stream.receive_some() and rng.random() < 0.9:
+            await stream.send_all(damaged(rng.choice(answers)))
+
+    client = Client(cast(Any, None))
+    client.ask()
+    client.protocol.reset_stream(client.ask(end=False))
+    client.protocol.send_data(client.ask((b"content-length", b"2"), end=False), b"ab", True)
+    requests = (
+        client.protocol.data_to_send(),
+        request(method=b"HEAD").replace(b"close", b"keep-alive") + request(),
+        request(method=b"POST")[:-2] + chunked,
+        request(b"Connection: Upgrade", b"Upgrade: websocket") + b"ab",
+        request(b"Connection: Upgrade", b"Upgrade: h2c", b"Content-Length: 2") + b"ab",
+    )
+    async with serving("ingress", serve) as site:
+        for _ in range(FUZZED):
+            data = damaged(rng.choice(requests))
+            cut = rng.randrange(len(data))
+            async with await site.connect() as stream:
+                for piece in data[:cut], data[cut:]:
+                    with suppress(trio.BrokenResourceError), trio.move_on_after(0.003):
+                        await stream.send_all(piece)
+                        await stream.receive_some()
+        await eventually(lambda: not site.open and not site.proxy.room.total)
+    assert [
+        r.exc_text or r.getMessage() for r in caplog.records if r.levelno >= logging.ERROR
+    ] == []
