@@ -28,6 +28,7 @@ NAMES = {
     "traffic": ("Docker Swarm", "dockerd"),
     "build": ("Docker", "dockerd"),
     "functions": ("docker run", "dockerd"),
+    "ingress": ("Traefik", "traefik"),
     "pods": ("containerd", "containerd"),
     "vm": ("a container", "true"),
     "wasm": ("a program", "true"),
