@@ -24,6 +24,7 @@ from swarmlet.cli.service_options import (
     change_options,
     finish,
     listed_options,
+    new_logins,
     other_options,
     read_env_files,
     scalar_options,
@@ -96,6 +97,10 @@ def create(
     """
     spec: dict[str, Any] = {"Name": options["name"], "Mode": _mode(options)}
     options |= _image_options(app, image)
+    if options["route"] and options["image"].isdecimal():
+        raise Misuse(
+            f"{options['image']} is not an image; write the route as HOST:PORT, or in quotes"
+        )
     put(spec, f"{CONTAINER}.Image", options["image"])
     if command:
         put(spec, f"{CONTAINER}.Args", list(command))
@@ -110,6 +115,7 @@ def create(
     apply_security(spec, options["security_opt"])
     finish(spec)
     add_file_ids(spec, lambda kind, name: _id_of_file(app, kind, name))
+    _check_logins(app, options)
     id_ = _create(app, spec, _resolution(options), _auth_header(spec, options))
     print(id_, flush=True)
     if not detach:
@@ -133,6 +139,16 @@ def _words(flag: str, text: str) -> list[str]:
 
 def _id_of_file(app: App, kind: str, name: str) -> str:
     return str(app.client.get(f"/{kind.lower()}s/{name}")["ID"])
+
+
+def _check_logins(app: App, options: dict[str, Any]) -> None:
+    """The ingress finds a secret by its name alone, and lets nobody in without it."""
+    for name in new_logins(options):
+        if not app.client.get("/secrets", filters={"names": [name]}):
+            raise Failure(
+                f"auth={name}: there is no such secret; create it with "
+                f"`echo USER:PASSWORD | swarmlet secret create {name} -`"
+            )
 
 
 def _ids_of_networks(app: App, references: tuple[str, ...]) -> tuple[str, ...]:
@@ -235,6 +251,7 @@ def update(
         typed = dict(zip(options["network_rm"], names, strict=True))
         options["log_driver"] = options["log_driver"] or None  # "" keeps it, as with Docker
         options |= _image_options(app, options["image"])
+        _check_logins(app, options)
 
         def send(service: dict[str, Any]) -> None:
             spec = service["Spec"]

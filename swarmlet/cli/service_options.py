@@ -36,6 +36,7 @@ from swarmlet.docker.parsing import (
 from swarmlet.docker.units import NO, YES
 from swarmlet.files.bounded import read_file
 from swarmlet.files.textfiles import decode
+lazy from swarmlet.model import routes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -55,6 +56,8 @@ PLACEMENT = "TaskTemplate.Placement"
 RESTART = "TaskTemplate.RestartPolicy"
 READY = "Swarmlet.ReadyCheck"
 PORTS = "EndpointSpec.Ports"
+#: No field: _change() keeps this list as the text of a label.
+ROUTES = "Routes"
 SECRETS, CONFIGS = f"{CONTAINER}.Secrets", f"{CONTAINER}.Configs"
 LOG_OPTIONS = "TaskTemplate.LogDriver.Options"
 CAPABILITIES_ADD, CAPABILITIES_DROP = f"{CONTAINER}.CapabilityAdd", f"{CONTAINER}.CapabilityDrop"
@@ -68,7 +71,8 @@ TEXT = str
 #: How --help groups them, by how a flag begins; the others are general.
 GROUPS = {
     "Network options": (
-        "--publish", "--network", "--hostname", "--host", "--dns", "--endpoint", "--limit-network",
+        "--publish", "--route", "--network", "--hostname", "--host", "--dns", "--endpoint",
+        "--limit-network",
     ),
     "Storage options": ("--mount", "--read-only", "--secret", "--config"),
     "Limits": ("--limit", "--memory", "--reserve", "--ulimit", "--oom"),
@@ -300,6 +304,11 @@ LISTED: tuple[Listed, ...] = (
     Listed("--publish", PORTS, parse_publish, entries.port_key,
            "Publish a port, as 8080:80 or published=8080,target=80,mode=host,ip=….", "-p",
            without=entries.without_ports),
+    Listed("--route", ROUTES, lambda text: routes.parse_route(text),
+           lambda text: routes.route_key(text),
+           "Serve it through the ingress, as HOST:PORT, 'HOST/PATH PORT OPTION…' or "
+           "host=HOST,path=PATH,port=PORT,OPTION…. PORT is the container's. The options are "
+           "http, h2c, strip, sticky, allow=SUBNET and auth=SECRET."),
 )
 
 #: Parts of a spec that say nothing without one field, which the daemon takes for "have none".
@@ -352,6 +361,7 @@ REMOVED_BY = {
     "--mount": "Remove a mount, by its target.",
     "--network": "Disconnect from a network, by its name or id.",
     "--publish": "Remove a port, by its number in the container, such as 80 or 53/udp.",
+    "--route": "Remove a route, by its host and path, such as shop.example.com/api.",
 }
 
 
@@ -526,6 +536,12 @@ def add_file_ids(spec: dict[str, Any], find_id: Callable[[str, str], str]) -> No
                 reference[f"{kind}ID"] = find_id(kind, reference[f"{kind}Name"])
 
 
+def new_logins(options: Mapping[str, Any]) -> list[str]:
+    """The names of the secrets that the routes in *options* take their logins from."""
+    texts = _flat(options.get("route") or options.get("route_add"))
+    return [one.logins for text in texts for one in routes.valid_routes(text) if one.logins]
+
+
 def _split_ports(spec: dict[str, Any]) -> None:
     """Move IP and Interface, which are swarmlet's own, to where the API takes them."""
     ports = find(spec, PORTS) or []
@@ -565,12 +581,18 @@ def _change(
     if listed.flag in ("--env", "--ulimit"):  # a name has one value; as with Docker, the last
         added = entries.last_of_each(added, listed.key)
     current = find(spec, listed.path) or []  # of a map, its keys are the entries
+    if listed.path == ROUTES:
+        current = routes.split_routes(spec.setdefault("Labels", {}).pop(routes.LABEL, ""))
+        added = entries.last_of_each(added, listed.key)
     missed = [text for text in removed if _without(listed, list(current), text) == list(current)]
     kept = list(current)
     for text in removed:
         kept = _without(listed, kept, text)
     if listed.is_map:
         put(spec, listed.path, {key: current[key] for key in kept} | dict(added))
+    elif listed.path == ROUTES:
+        if texts := entries.with_added(kept, added, listed.key):
+            spec["Labels"][routes.LABEL] = routes.join_routes(texts)
     else:
         put(spec, listed.path, entries.with_added(kept, added, listed.key))
     return missed

@@ -1,7 +1,8 @@
-"""Routes: `--label swarmlet.routes='shop.example.com 80, *.example.com/api 8080 strip'`. Pure.
+"""Routes: the label `swarmlet.routes=shop.example.com 80, *.example.com/api 8080 strip`. Pure.
 
 Each is HOST/PATH PORT OPTION...; without a host it is for all of them, and without a port it is 80.
 A path is the beginning of those that are meant, up to a slash, or with = in front the very one.
+`/api/*` is the same as `/api`. `--route` and the key of Compose write this label.
 
     http           serve it without TLS too, where the ingress has a certificate for the host
     h2c            the tasks speak HTTP/2 without TLS; calls of gRPC use that anyway
@@ -14,12 +15,13 @@ A path is the beginning of those that are meant, up to a slash, or with = in fro
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from ipaddress import ip_network
 from urllib.parse import unquote
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.util.numerals import is_number
 from swarmlet.util.records import dataclass
 
 LABEL = "swarmlet.routes"
@@ -31,12 +33,24 @@ FUNCTION_PORT = 8080
 FUNCTION_USED, FUNCTION_REPLICAS_MAX = "com.openfaas.scale.used", 1000
 #: The label of a secret that answers an HTTP-01 challenge of ACME; its value is the token.
 CHALLENGE = "swarmlet.acme-challenge"
+CHALLENGE_PATH = "/.well-known/acme-challenge/"
+#: The label with which the ingress gets a certificate that the swarm has got; it names the issuer.
+ISSUED = "swarmlet.issued"
+
+#: The options that take no value, and the keys of a route's long form.
+SWITCHES = "http", "h2c", "strip", "sticky"
+PARTS = "host", "path", "port", "exact", *SWITCHES, "allow", "auth"
 
 _ROUTE = re.compile(
     r"(?P<host>(?:\*\.)?[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|)"
     r"(?P<exact>=?)(?P<path>/\S*|)(?:\s+(?P<port>\d{1,5}))?"
     r"(?P<options>(?:\s+(?:http|h2c|strip|sticky|allow=\S+|auth=\S+))*)"
 )
+#: What the long form's values look like; the others are true or false.
+_VALUES = {"host": r"[^\s,/=]+", "path": r"/[^\s,]*", "port": r"[0-9]{1,5}"}
+_VALUES |= {"allow": r"[^\s,]+", "auth": r"[^\s,]+"}
+_EXAMPLES = {"host": "shop.example.com", "path": "/api", "port": "8080"}
+_EXAMPLES |= {"allow": "192.168.1.0/24", "auth": "the name of a secret"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,8 +87,84 @@ class Route:
 
 def read_routes(service: str, label: str) -> list[Route]:
     """Raises SpecError."""
-    texts = filter(None, (part.strip() for part in label.split(",")))
-    return [_read_route(service, text) for text in texts]
+    return [_read_route(service, text) for text in split_routes(label)]
+
+
+def split_routes(label: str) -> list[str]:
+    return [text for part in label.split(",") if (text := part.strip())]
+
+
+def join_routes(texts: Iterable[str]) -> str:
+    return ", ".join(texts)
+
+
+def check_routes(label: str) -> list[Route]:
+    """As read_routes(), for new ones: a slip such as `shop, 8080` is refused too."""
+    routes = read_routes("", label)
+    if number := next((route.host for route in routes if is_number(route.host)), ""):
+        example = f"`shop.example.com {number[:5]}`, or `/ {number[:5]}` for all hosts"
+        raise SpecError(LABEL, f"{number[:20]} is not a host; write {example}")
+    return routes
+
+
+def route_of_parts(parts: Iterable[tuple[str, str]]) -> str:
+    """Write the route whose long form has these keys and values. Raises SpecError."""
+    given: dict[str, str] = {}
+    options = []
+    for key, value in parts:
+        if key not in PARTS:
+            raise SpecError(LABEL, f"{key[:40]!r} is not known; there are {', '.join(PARTS)}")
+        if key in given:
+            raise SpecError(LABEL, f"{key} is given twice")
+        if not re.fullmatch(_VALUES.get(key, "(?i:true|false)"), value):
+            raise SpecError(
+                LABEL, f"{key} cannot be {value[:80]!r}; write {_EXAMPLES.get(key, 'true')}"
+            )
+        if key != "allow":
+            given[key] = value
+        if key in ("allow", "auth"):
+            options.append(f"{key}={value}")
+        elif key in SWITCHES and value.lower() == "true":
+            options.append(key)
+    exact = "=" if given.get("exact", "").lower() == "true" else ""
+    where = f"{given.get('host', '')}{exact}{given.get('path', '/' if exact else '')}" or "/"
+    text = " ".join((where, given.get("port", "80"), *options))
+    check_routes(text)
+    return text
+
+
+def parse_route(text: str) -> list[str]:
+    """Read the value of a flag: as in the label, as `shop:8080`, or `host=shop,port=8080,strip`.
+
+    Raises ValueError.
+    """
+    try:
+        if re.match(r"(?:host|port)=(?!/)|path=", text):
+            pairs = (part.strip().partition("=") for part in text.split(","))
+            return [route_of_parts((key, value if has else "true") for key, has, value in pairs)]
+        if not check_routes(text := from_url_form(text)):
+            raise ValueError("is empty; write for example 'shop.example.com 8080'")
+    except SpecError as exc:
+        raise ValueError(exc.reason) from None
+    return split_routes(text)
+
+
+def from_url_form(text: str) -> str:
+    """Write `shop:8080/api`, which needs no quotes in a shell, as `shop/api 8080`."""
+    url = re.match(r"([^\s/:,=]*):([0-9]{1,5})(/[^\s,]*)?(?![^\s,])", text)
+    return f"{url[1] + (url[3] or '') or '/'} {url[2]}{text[url.end() :]}" if url else text
+
+
+def route_key(text: str) -> object:
+    """Two routes with the same key take the same requests."""
+    for route in valid_routes(text):
+        return route.host, route.is_exact, route.path if route.is_exact else route.path.rstrip("/")
+    return text
+
+
+def with_logins(label: str, names: Mapping[str, str]) -> str:
+    """Return *label* with other *names* for the secrets of its logins."""
+    return re.sub(r"(?<=\sauth=)[^\s,]+", lambda found: names.get(found[0], found[0]), label)
 
 
 def _read_route(service: str, text: str) -> Route:
@@ -82,8 +172,13 @@ def _read_route(service: str, text: str) -> Route:
     port = int(match["port"] or 80) if match is not None else 0
     if match is None or not 0 < port < 65_536:
         raise SpecError(
-            LABEL, f"{text[:80]!r} is not a route; write for example shop.example.com/api 8080"
+            LABEL,
+            f"{text[:80]!r} is not a route; write for example shop.example.com/api 8080, "
+            f"and behind that any of {', '.join(SWITCHES)}, allow=SUBNET, auth=SECRET",
         )
+    path = match["path"] or "/"
+    if path.endswith("/*") and not match["exact"]:
+        path = path[:-2] or "/"
     options = match["options"].split()
     logins = [word.removeprefix("auth=") for word in options if word.startswith("auth=")]
     allowed = tuple(word.removeprefix("allow=") for word in options if word.startswith("allow="))
@@ -97,7 +192,7 @@ def _read_route(service: str, text: str) -> Route:
     return Route(
         service=service,
         host=match["host"].lower(),
-        path=match["path"] or "/",
+        path=path,
         is_exact=bool(match["exact"]),
         port=port,
         is_plain="http" in options,

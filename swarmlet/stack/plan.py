@@ -18,6 +18,8 @@ from swarmlet.docker.placement import spread_faults
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NAMESPACE, Replicated, ReplicatedJob
 from swarmlet.model.localvolumes import data_volumes, keeps_anonymous_volumes
+from swarmlet.model.routes import LABEL as ROUTES
+from swarmlet.model.routes import with_logins
 from swarmlet.model.secretenv import PLACEHOLDER
 from swarmlet.model.validation import check_service
 from swarmlet.stack.compose.translate import Stack
@@ -76,6 +78,8 @@ def renamed(stack: Stack, kind: str, names: Mapping[str, str]) -> Stack:
         for one, reference in references(spec):
             if one.lower() == kind and reference[field_] in names:
                 reference[field_] = names[reference[field_]]
+        if kind == "secret" and ROUTES in spec["Labels"]:
+            spec["Labels"][ROUTES] = with_logins(spec["Labels"][ROUTES], names)
     if kind == "secret":
         return replace(stack, services=services, secrets=files)
     return replace(stack, services=services, configs=files)

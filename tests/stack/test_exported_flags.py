@@ -41,6 +41,8 @@ TABLE = """
 --network lan | --network host | --network name=lan,alias=a --network two
 --publish 80 -p 90 | --publish 53-54:53-54/udp | --publish 9:9/sctp | --endpoint-mode dnsrr
 --publish published=81,target=80,mode=host,ip=127.0.0.1 | --publish target=82,mode=host
+--route 'a.test 80' | --route host=a.test,path=/x,exact,http --route '/ 81' \
+| --route 'b.test/x/* 81 strip sticky h2c allow=10.0.0.0/8 auth=s' --route a.test
 --hostname odd | --hostname '{{.Node.Hostname}}.a.test'
 --limit-network-in 1500kbit --limit-network-out 1gbit
 --mount dst=/v | --mount src=v,dst=/v,volume-nocopy,volume-subpath=a,volume-label=a=b \
@@ -83,7 +85,7 @@ THERE = {"network": ["lan", "two", "host"], "secret": ["s"], "config": ["c"]}
 def created(flags: str) -> Stack:
     """Raises SpecError as a daemon would."""
     words = ["--detach", "--name", "web", *shlex.split(flags), "app:1"]
-    app = Mock(App, client=Mock(get=lambda path: {"ID": path[-1]}))
+    app = Mock(App, client=Mock(get=lambda path, **_: {"ID": path[-1]}))
     with patch.object(service, "_create", return_value=flags) as create:  # which it prints
         find(["service", "create"]).main(words, obj=app, standalone_mode=False)
     spec = create.call_args.args[1]

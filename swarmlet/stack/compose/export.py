@@ -19,7 +19,15 @@ from swarmlet.docker.parsing import NANOSECONDS
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NAMESPACE
 from swarmlet.model.networkoptions import LAN_MODES
+from swarmlet.model.routes import LABEL as ROUTES
+from swarmlet.model.routes import (
+    join_routes,
+    split_routes,
+    valid_routes,
+    with_logins,
+)
 from swarmlet.stack.compose.interpolation import escaped
+from swarmlet.stack.compose.routes import KEY as ROUTES_KEY
 from swarmlet.stack.compose.services import CONCURRENT, OWN, SCHEDULE
 from swarmlet.stack.compose.translate import read_text
 from swarmlet.stack.document import Findings, Whole
@@ -193,11 +201,26 @@ class _Writer:
             memory = (task["Resources"].get("Limits") or {}).get("MemoryBytes", 0)
             written["memswap_limit"] = str(swap) if swap < 0 else size_text(swap + memory)
         written |= self._networks(self.short(spec["Name"]), task.get("Networks") or ())
+        if routes := self._routes((spec.get("Labels") or {}).get(ROUTES, "")):
+            written["x-swarmlet"][ROUTES_KEY] = routes
+            spec = {**spec, "Labels": {k: v for k, v in spec["Labels"].items() if k != ROUTES}}
         written["deploy"] = self._deploy(spec, task)
         kept = given(written)
         if container.get("Init") is False:
             del written["init"]  # as good as not said
         return kept
+
+    def _routes(self, label: str) -> list[str]:
+        """Nothing if the list would not give the same label again: then that stays a label."""
+        routes = valid_routes(label)
+        if not routes or join_routes(split_routes(label)) != label:
+            return []
+        names = {
+            route.logins: self._name("secrets", route.logins, {"external": True})
+            for route in routes
+            if route.logins
+        }
+        return split_routes(with_logins(label, names))
 
     def sidecar(self, sidecar: Document, spec: Document, service: str) -> Document:
         """A container beside that of *service*, as a service in its network."""

@@ -14,6 +14,7 @@ from typing import Any
 from swarmlet.docker.parsing import device_text, parse_bandwidth, parse_cpus, parse_restart
 from swarmlet.docker.units import parse_size
 from swarmlet.model import OUTSIDE
+from swarmlet.stack.compose import routes
 from swarmlet.stack.compose.container import (
     duration,
     gpus_of,
@@ -237,6 +238,7 @@ def write_service(
             spec[field] = _update(deploy.at(key))
     if own := _extension(spot, ports):
         spec["Swarmlet"] = own
+    routes.add_routes(spec, stack, spot, root.at("secrets"))
     tell_own_name(spot, spec)
     return spec
 
@@ -535,10 +537,10 @@ def _own_words(spot: Spot) -> dict[str, Any]:
     written: dict[str, Any] = {}
     for key in spot.value or ():
         one = spot.at(key)
-        if key == CONCURRENT:
+        if key in (CONCURRENT, routes.KEY):
             continue
         if key not in OWN:
-            one.refuse(f"is not known; there are {', '.join((*OWN, CONCURRENT))}")
+            one.refuse(f"is not known; there are {', '.join((*OWN, CONCURRENT, routes.KEY))}")
         elif key == "schedule":
             written[OWN[key]] = _schedule(one)
         elif key == "autoscale":

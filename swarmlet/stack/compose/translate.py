@@ -10,6 +10,8 @@ from dataclasses import replace
 from typing import Any
 
 from swarmlet.model.networkoptions import LAN_MODES
+from swarmlet.model.routes import LABEL as ROUTES
+from swarmlet.model.routes import join_routes
 from swarmlet.stack.compose.builds import write_builds
 from swarmlet.stack.compose.container import encode
 from swarmlet.stack.compose.contents import content_of, environment_of, labels_of
@@ -174,6 +176,9 @@ def _join_sidecars(
         names = container_names(group)
         for short in group:
             full = f"{stack}_{short}"
+            if routes := specs[full]["Labels"].pop(ROUTES, ""):  # it has its partner's address
+                labels = specs[moved[full]]["Labels"]
+                labels[ROUTES] = join_routes(filter(None, (labels.get(ROUTES), routes)))
             join(specs[moved[full]], names[short], specs.pop(full), services.at(short))
             _add_waits(waits[moved[full]], waits.pop(full))
     for full, known in waits.items():

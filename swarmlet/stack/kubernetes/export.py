@@ -22,7 +22,7 @@ from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
 from swarmlet.model.networkoptions import LAN_MODES
 from swarmlet.model.podnames import DOMAIN, tasks_name
 from swarmlet.model.replicatedvolumes import asks_for_copies, whole_mib, write_size
-from swarmlet.model.routes import LABEL, Route, read_routes
+from swarmlet.model.routes import LABEL, Route, join_routes, read_routes, split_routes
 from swarmlet.model.secretenv import NO_FILE, placeholder
 from swarmlet.model.specs import (
     ACCESS,
@@ -242,7 +242,7 @@ def _made_up(wanted: str, taken: set[str]) -> str:
 
 def write_services(stack: str, name: str, spec: Document, taken: set[str]) -> Iterator[Document]:
     """Those of the workload *name*, and its Ingresses. Names that it makes up go into *taken*."""
-    routes = read_routes(name, spec["Labels"].get(LABEL, ""))
+    routes = list(filter(_fits_ingress, read_routes(name, spec["Labels"].get(LABEL, ""))))
     kind, listed, apart = _ports(spec, routes)
     aliases = _aliases(spec)
     # Only a Service gives a name together with its namespace.
@@ -343,6 +343,11 @@ def _ports(spec: Document, routes: Sequence[Route]) -> tuple[str, list[Document]
     return kind, _named_ports(list(ports.values())), _outer_ports(published) if apart else []
 
 
+def _fits_ingress(route: Route) -> bool:
+    """An Ingress has no words for the other options, and would open a guarded route to all."""
+    return route.options in ([], ["http"])
+
+
 def _ingresses(
     stack: str,
     name: str,
@@ -430,6 +435,9 @@ class Writer:
         ((mode, counts),) = spec["Mode"].items()
         ours = NAMESPACE, IMAGE, LABEL, RECREATE, BACKOFF_LIMIT
         labels = {k: v for k, v in spec["Labels"].items() if k not in ours}
+        texts = split_routes(spec["Labels"].get(LABEL, ""))
+        if own := [text for text in texts if not _fits_ingress(read_routes(name, text)[0])]:
+            labels[LABEL] = join_routes(own)
         if mode.endswith("Job"):
             again = spec["TaskTemplate"]["RestartPolicy"]
             limit = 0 if again.get("Condition") == "none" else again.get("MaxAttempts", 6)

@@ -1,0 +1,71 @@
+"""Collects the routes of a Compose service into the label that the ingress reads. Pure.
+
+They may stand under `x-swarmlet: routes:`, or as that label under `deploy: labels:` or `labels:`.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarmlet.fields.errors import SpecError
+from swarmlet.model.routes import (
+    LABEL,
+    PARTS,
+    check_routes,
+    from_url_form,
+    join_routes,
+    route_of_parts,
+    split_routes,
+    with_logins,
+)
+from swarmlet.stack.document import Map, Spot, names_text
+from swarmlet.stack.labels import real_name
+
+KEY = "routes"
+
+
+def add_routes(spec: dict[str, Any], stack: str, spot: Spot, secrets: Spot) -> None:
+    """Give *spec* the routes of the service at *spot*. *secrets* is that section of the file."""
+    names = {short: real_name(stack, short, one) for short, one in secrets.entries()}
+    labels = spot.at("deploy", "labels", LABEL), spot.at("labels", LABEL)
+    texts = [_checked(one, one.text()) for one in labels if one.is_given]
+    listed = spot.at("x-swarmlet", KEY)
+    for one in listed.each() if isinstance(listed.value, list) else [listed] if listed else ():
+        is_long = isinstance(one.value, Map)
+        text = _long_form(one) if is_long else _checked(one, from_url_form(one.text()))
+        for route in check_routes(text):
+            if route.logins and route.logins not in names:
+                there = names_text(secrets.value)
+                one.refuse(f"there is no secret {route.logins!r} in the file; there are {there}")
+        texts.append(text)
+    # On the containers it would mean nothing, and a change of it would replace them.
+    spec["TaskTemplate"]["ContainerSpec"].get("Labels", {}).pop(LABEL, None)
+    if texts := list(filter(split_routes, texts)):
+        spec["Labels"][LABEL] = with_logins(join_routes(dict.fromkeys(texts)), names)
+
+
+def _checked(spot: Spot, text: str) -> str:
+    try:
+        check_routes(text)
+    except SpecError as exc:
+        spot.refuse(exc.reason)
+        return ""
+    return text
+
+
+def _long_form(spot: Spot) -> str:
+    parts: list[tuple[str, str]] = []
+    for key, one in spot.entries():
+        if key not in PARTS:
+            one.refuse(f"is not known; there are {', '.join(PARTS)}")
+        elif key == "allow":
+            # An empty list must not come to mean all clients.
+            subnets = one.texts() if isinstance(one.value, list) else [one.text()]
+            parts += [(key, subnet) for subnet in subnets or [""]]
+        else:
+            parts.append((key, one.text()))
+    try:
+        return route_of_parts(parts)
+    except SpecError as exc:
+        spot.refuse(exc.reason)
+        return ""
