@@ -1,11 +1,11 @@
-"""`swarmlet ingress`: enable, disable, ls, serve."""
+"""`swarmlet ingress`: enable, disable, ls, ca, serve."""
 
 from __future__ import annotations
 
 import time
 from contextlib import suppress
 
-from swarmlet.cli.app import App, Misuse, complain
+from swarmlet.cli.app import App, Misuse, complain, emit
 from swarmlet.cli.common import format_option
 from swarmlet.cli.declare import command, option, pass_app
 from swarmlet.cli.output import show
@@ -18,16 +18,18 @@ from swarmlet.cli.proxies import (
     trusted_option,
 )
 lazy from swarmlet.addons.ingress import proxy
-lazy from swarmlet.addons.ingress.certificates import read_hosts_and_end
 lazy from swarmlet.addons.ingress.guards import read_logins
+lazy from swarmlet.addons.ingress.sni import Certificates
 lazy from swarmlet.addons.ingress.table import routes_of
 lazy from swarmlet.addons.proxy.feed import read_table
+lazy from swarmlet.cli.output import parse_time
 lazy from swarmlet.client.sync import Refused
-lazy from swarmlet.model import CERTIFICATE
+lazy from swarmlet.files.bounded import read_file
+lazy from swarmlet.files.textfiles import certificates
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from swarmlet.addons.proxy.feed import Table
+    from typing import Any
 
 NAME, TITLE = "ingress", "the ingress"
 COLUMNS = (
@@ -46,6 +48,19 @@ COLUMNS = (
 @node_label_option
 @option("--listen", default=":80", help="Address and port for HTTP; '' for none.")
 @option("--listen-tls", default=":443", help="Address and port for HTTPS; '' for none.")
+@option(
+    "--acme",
+    default="",
+    metavar="EMAIL",
+    help="Get certificates from Let's Encrypt with this contact, and agree to its terms.",
+)
+@option("--acme-directory", default="", metavar="URL", help="Use another ACME CA.")
+@option("--acme-ca", default="", metavar="PATH", help="Root that signs that CA's own HTTPS, PEM.")
+@option(
+    "--swarm-ca",
+    is_flag=True,
+    help="Sign certificates with the swarm's own CA; with --acme, where that gives none.",
+)
 @trusted_option
 @access_log_option
 @pass_app
@@ -54,21 +69,63 @@ def enable(
     node_label: str,
     listen: str,
     listen_tls: str,
+    acme: str,
+    acme_directory: str,
+    acme_ca: str,
+    swarm_ca: bool,
     proxies: tuple[str, ...],
     access_log: bool,
 ) -> None:
     """Run the ingress on every node, or on those with a label.
 
-    It hands requests to services by the routes in their label swarmlet.routes. Certificates are
-    secrets with the label swarmlet.tls. Run it again, with all flags, to change the settings.
+    It hands requests to services by their routes. A host's certificate is a secret with the label
+    swarmlet.tls, or else comes from --acme or --swarm-ca. Run it again, with all flags, to change
+    the settings or to retry failed orders at once.
 
-    swarmlet service create --name shop --label 'swarmlet.routes=shop.example.com 8080' shop:1
-    swarmlet ingress enable
+    swarmlet service create --name shop --route shop.example.com:8080 shop:1
+    swarmlet ingress enable --acme ops@example.com
     """
-    document = {"NodeLabel": node_label, "Listen": listen, "ListenTLS": listen_tls}
-    enable_proxy(
-        app, NAME, TITLE, {**document, "TrustedProxies": list(proxies), "AccessLog": access_log}
-    )
+    document = {
+        "NodeLabel": node_label,
+        "Listen": listen,
+        "ListenTLS": listen_tls,
+        "TrustedProxies": list(proxies),
+        "AccessLog": access_log,
+        "ACMEEmail": acme,
+        "ACMEDirectory": acme_directory,
+        "ACMERoots": _read_roots(acme_ca) if acme_ca else "",
+        "SwarmCA": swarm_ca,
+    }
+    settings_of(NAME, document)
+    before = app.client.get(f"/swarmlet/proxies/{NAME}").get("Settings") or {}
+    enable_proxy(app, NAME, TITLE, document)
+    for key, flag in ("ACMEEmail", "--acme"), ("SwarmCA", "--swarm-ca"):
+        if before.get(key) and not document[key]:
+            complain(f"{flag} is off now, so its certificates are not served; give it to keep them")
+    if acme:
+        emit("certificates are ordered for the routes' hosts; `swarmlet ingress ls` shows them")
+    if swarm_ca:
+        emit("clients must trust the root that `swarmlet ingress ca` prints")
+
+
+def _read_roots(path: str) -> str:
+    try:
+        text = certificates(read_file(path))
+    except OSError as exc:
+        raise Misuse(f"--acme-ca {path}: {exc.strerror}") from None
+    if isinstance(text, bytes) or "BEGIN CERTIFICATE" not in text or "PRIVATE KEY" in text:
+        raise Misuse(f"--acme-ca {path}: must have a certificate in PEM, and no key")
+    return text
+
+
+@command()
+@pass_app
+def ca(app: App) -> None:
+    """Print the root of the swarm's CA for web sites, for clients to trust.
+
+    swarmlet ingress ca > site-root.crt
+    """
+    print(app.client.get("/swarmlet/ingress/ca")["Certificate"], end="")
 
 
 @command(help="Stop the ingress on all nodes. The routes stay.\n\nswarmlet ingress disable")
@@ -82,16 +139,26 @@ def disable(app: App) -> None:
 @pass_app
 def ls(app: App, format_: str) -> None:
     table = read_table(app.client.get("/swarmlet/routes", secrets=True))
-    certificates, troubles = _certificates_in(table)
+    known, now = Certificates(table.secrets), time.time()
+    troubles, state = list(known.faults), {}
+    with suppress(Refused):  # on a worker, or without a leader
+        state = app.client.get(f"/swarmlet/proxies/{NAME}")
+    orders = {order["Host"]: order for order in state.get("Certificates") or ()}
     secrets, rows = {secret.name: secret.data for secret in table.secrets}, []
     for service in table.services:
         routes, fault = routes_of(service.name, service.routes)
         troubles += [fault] if fault else []
         ready = sum(task.is_ready and task.node not in table.lost for task in service.tasks)
         for route in routes:
-            names = route.host, f"*.{route.host.partition('.')[2]}"
-            found = [certificates[name] for name in names if name in certificates]
-            secret, end = min(found, key=lambda one: one[1] < time.time(), default=("", 0.0))
+            found = known.find(route.host, now) if route.host else None
+            order = orders.get(route.host, {})
+            waiting = "failed" if order.get("Error") else "ordering" if order else ""
+            end = time.strftime("%Y-%m-%d", time.gmtime(found.validity.end)) if found else ""
+            if found and not found.validity.is_valid(now):
+                what = "has expired" if found.validity.end <= now else "is not valid yet"
+                troubles.append(f"{route.host}: its certificate {found.name} {what}")
+            if order.get("Error"):
+                troubles.append(_explain(order, now))
             rows.append(
                 {
                     "Host": route.host or "*",
@@ -99,8 +166,9 @@ def ls(app: App, format_: str) -> None:
                     "Service": service.name,
                     "Port": str(route.port),
                     "Ready": f"{ready}/{len(service.tasks)}",
-                    "Certificate": secret,
-                    "Expires": time.strftime("%Y-%m-%d", time.gmtime(end)) if secret else "",
+                    "Certificate": found.name if found else waiting,
+                    "Expires": end,
+                    "Error": order.get("Error", ""),
                     "Options": " ".join(route.options),
                 }
             )
@@ -110,8 +178,7 @@ def ls(app: App, format_: str) -> None:
             except ValueError as exc:
                 troubles.append(f"{service.name} is closed: the secret {route.logins} {exc}")
     show(sorted(rows, key=lambda row: (row["Host"], row["Path"])), COLUMNS, format_)
-    with suppress(Refused):  # on a worker, or without a leader
-        state = app.client.get(f"/swarmlet/proxies/{NAME}")
+    if state:
         troubles += troubles_of(TITLE, state["Nodes"])
         if not state["Nodes"]:
             troubles.append("no node runs the ingress by itself; see `swarmlet ingress enable`")
@@ -119,20 +186,13 @@ def ls(app: App, format_: str) -> None:
         complain(trouble)
 
 
-def _certificates_in(table: Table) -> tuple[dict[str, tuple[str, float]], list[str]]:
-    """Return the secret and the end of each host's certificate, and what is wrong with others."""
-    found: dict[str, tuple[str, float]] = {}
-    troubles = []
-    for secret in table.secrets:
-        try:
-            hosts, end = (
-                read_hosts_and_end(secret.data) if CERTIFICATE in secret.labels else ((), 0)
-            )
-        except ValueError as exc:
-            troubles.append(f"the certificate {secret.name} is not used: it {exc}")
-            continue
-        found |= {host: (secret.name, end) for host in hosts if host not in found}
-    return found, troubles
+def _explain(order: dict[str, Any], now: float) -> str:
+    text = f"{order['Host']}: no certificate by ACME: {order['Error']}"
+    if not order["NextTry"]:
+        return text
+    minutes = round((parse_time(order["NextTry"]) - now) / 60)
+    wait = f"in {minutes // 60} hours" if minutes >= 120 else f"in {minutes} min"
+    return f"{text} (next try {wait if minutes > 0 else 'now'})"
 
 
 @command()

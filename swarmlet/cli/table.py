@@ -225,7 +225,8 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
         {
             "enable": ("ingress:enable", "Run the ingress on the nodes"),
             "disable": ("ingress:disable", "Stop the ingress on the nodes"),
-            "ls": ("ingress:ls", "List the routes"),
+            "ls": ("ingress:ls", "List the routes and their certificates"),
+            "ca": ("ingress:ca", "Print the root of the swarm's CA for web sites"),
             "serve": ("ingress:serve", "Run an ingress in the foreground"),
         },
     ),

@@ -29,6 +29,7 @@ PACKAGES = ("raft", "overlay", "swarmlet")
 NOT_OURS = (
     "swarmlet.client",
     "swarmlet.cli",
+    "swarmlet.addons.acme",
     "swarmlet.addons.backups",
     "swarmlet.addons.cri",
     "swarmlet.addons.functions",

@@ -78,6 +78,7 @@ from swarmlet.model import (
     NodeId,
     NodeState,
     Role,
+    Table,
 )
 from swarmlet.network.interfaces import is_unplugged
 from swarmlet.swim.settings import read_settings
@@ -88,6 +89,7 @@ from swarmlet.util.waiting import leaf_of, wait_any
 
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
+lazy from swarmlet.daemon.certifier import Certifier
 
 logger = logging.getLogger(__name__)
 
@@ -341,6 +343,7 @@ class Manager:
                 late = LateImages(leadership, self._pin_image)
                 nursery.start_soon(self._boundary.keep_up, late.run)
                 nursery.start_soon(self._boundary.keep_up, self._make_ingress_network, control)
+                nursery.start_soon(self._boundary.keep_up, self._certify, leadership)
                 nursery.start_soon(self._give_way)
                 nursery.start_soon(self._watch_for_successor)
                 nursery.start_soon(Autoscaler(leadership, self._dial_api, self._boundary).run)
@@ -361,6 +364,14 @@ class Manager:
                 if reason != (reason := str(exc)):
                     logger.warning("routed services have no addresses reason=%s", exc)
                 await trio.sleep(PERIOD)
+
+    async def _certify(self, leadership: Leadership) -> None:
+        """The certifier is loaded only in a swarm that has used an issuer."""
+        while not self.store.state.rows(Table.ISSUER_KEY) and not any(
+            proxy.issuers.has_any for proxy in self.store.state.rows(Table.PROXY).values()
+        ):
+            await self.store.wait_beyond(self.store.state.index)
+        await Certifier(leadership).run()
 
     async def _watch_for_successor(self) -> None:
         while True:

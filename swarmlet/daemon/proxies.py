@@ -6,6 +6,7 @@ in the stored assignment, so it starts again after a boot without a manager.
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import logging
 from collections.abc import Awaitable, Callable, Mapping
@@ -22,11 +23,11 @@ from swarmlet.daemon.gossip import NodeGossip
 from swarmlet.daemon.proxyfeed import Follower
 from swarmlet.daemon.proxytable import write_secrets, write_services
 from swarmlet.http.exchange import ApiError
-from swarmlet.model import Proxy, Table
+from swarmlet.model import Issuers, Proxy, Table
 from swarmlet.model.proxies import INGRESS, PROXIES, write_proxy
 from swarmlet.runtime.helperprocess import HelperProcess, Program
 from swarmlet.util.waiting import Notifier, wait_any
-lazy from swarmlet.manager.routing import proxy_secrets
+lazy from swarmlet.manager.routing import SECRET_TABLES, proxy_secrets
 
 logger = logging.getLogger(__name__)
 
@@ -65,7 +66,7 @@ class NodeProxies:
         self._followers: dict[Follower, trio.CancelScope] = {}
         self._has_ended = False
         #: A manager's, and the tables that they were read from.
-        self._secrets: tuple[object, object, Mapping[str, ProxySecret]] = None, None, {}
+        self._secrets: tuple[list[object], Mapping[str, ProxySecret]] = [], {}
 
     def assigned(self) -> None:
         for follower in self._followers:
@@ -100,8 +101,8 @@ class NodeProxies:
     def _arguments(self, name: str) -> tuple[str, ...]:
         if (settings := self._settings(name)) is None:
             return ()
-        # Another choice of nodes does not restart it on those that stay.
-        document = write_proxy(settings) | {"NodeLabel": ""}
+        # Another choice of nodes or of issuers does not restart it.
+        document = write_proxy(dataclasses.replace(settings, node_label="", issuers=Issuers()))
         return f"unix://{self._socket_path}", json.dumps(document)
 
     async def _supervise(self, name: str) -> None:
@@ -161,10 +162,11 @@ class NodeProxies:
         if store is None or self._settings(INGRESS) is not None:
             records = self._agent.assignment.records.items()
             return {key.id: one for key, one in records if key.kind is Kind.PROXY_SECRET}
-        secrets, services = map(store.state.tables.get, (Table.SECRET, Table.SERVICE))
-        if self._secrets[0] is not secrets or self._secrets[1] is not services:
-            self._secrets = secrets, services, proxy_secrets(store.state)
-        return self._secrets[2]
+        names = Table.SERVICE, Table.PROXY, *SECRET_TABLES
+        tables: list[object] = [store.state.tables.get(name) for name in names]
+        if list(map(id, tables)) != list(map(id, self._secrets[0])):
+            self._secrets = tables, proxy_secrets(store.state)
+        return self._secrets[1]
 
     def follow(
         self, name: str, *, with_secrets: bool

@@ -42,6 +42,16 @@ def load_text(context: ssl.SSLContext, pem: str) -> None:
         os.close(memory)
 
 
+def load_site(context: ssl.SSLContext, pem: bytes) -> None:
+    """Load a secret with a chain and its key. Raises ValueError with what is wrong with it."""
+    text = certificates(pem)
+    try:
+        load_text(context, text if isinstance(text, str) else "")
+    except ssl.SSLError as exc:
+        reason = (exc.reason or "unreadable").replace("_", " ").lower()
+        raise ValueError(f"is refused by OpenSSL: {reason}") from None
+
+
 def _no_password() -> str:
     """OpenSSL would ask for it on the daemon's terminal."""
     return ""

@@ -42,7 +42,7 @@ removal), key kinds other than P-256 for our own keys (Ed25519 is accepted from 
 
 The modules: keys, certificates, authority, trust, admission, gate, tokens (what is said and
 decided); credentials (TLS contexts), sealing (data at rest), vault (the
-files), rotation (of the root), messages (of sl-ca/1).
+files), rotation (of the root), messages (of sl-ca/1); siteca (another CA, for the ingress).
 """
 
 from swarmlet.identity.admission import (

@@ -338,7 +338,7 @@ class Assignments:
             items = {ItemKey(Kind.PROXY_SECRET, id_): pack(one) for id_, one in secrets.items()}
             return {**items, ItemKey(Kind.PROXY, proxy.id): pack(proxy)}, True
 
-        source = proxy, self._routed, self._state.tables.get(Table.SECRET)
+        source = proxy, self._routed, *map(self._state.tables.get, routing.SECRET_TABLES)
         return self._made.find(("proxy", proxy.id), source, pack_all)
 
     def _route_items(self) -> Items:

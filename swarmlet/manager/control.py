@@ -42,6 +42,7 @@ from swarmlet.manager import (
     levels,
     networks,
     rootrotation,
+    routing,
     secrets,
     volumerequests,
     witnesses,
@@ -186,6 +187,7 @@ class Control:
             refuse_taken_name(state, Table.SERVICE, spec.name)
             wanted = networks.with_ids(state, spec)
             secrets.check_references(state, wanted)
+            routing.check_label(wanted)
             allocator = self._allocator(state)
             networks.see_to_ingress(state, draft, wanted, allocator, self._leadership)
             now = self._leadership.now()
@@ -251,6 +253,7 @@ class Control:
                 check_same_kind(current, spec)
                 if autoscaled:
                     return put_size(draft, current, spec, now)
+                routing.check_label(spec, current)
                 wanted = networks.with_ids(state, spec)
                 phase, message = UpdatePhase.UPDATING, "update in progress"
             levels.check_service(state, wanted)

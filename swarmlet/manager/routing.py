@@ -9,6 +9,7 @@ the managers, on which one may be started by hand.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import lru_cache
 from operator import attrgetter
 
 from swarmlet.cluster.session import HostTask, ProxySecret, RouteView
@@ -20,15 +21,30 @@ from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     CERTIFICATE,
     HOST_NETWORK,
+    HostCertificate,
+    Issuers,
     Protocol,
     Proxy,
     PublishMode,
     Service,
+    ServiceSpec,
     Table,
     Task,
 )
-from swarmlet.model.proxies import listeners_of
-from swarmlet.model.routes import CHALLENGE, FUNCTION, LABEL, is_routed, valid_routes
+from swarmlet.model.issuers import ACME, SWARM_CA
+from swarmlet.model.proxies import INGRESS, listeners_of
+from swarmlet.model.routes import (
+    CHALLENGE,
+    FUNCTION,
+    ISSUED,
+    LABEL,
+    check_routes,
+    is_routed,
+    valid_routes,
+)
+
+#: The tables that proxy_secrets() reads, besides the services and the settings.
+SECRET_TABLES = Table.SECRET, Table.CERTIFICATE
 
 
 def admit(state: ClusterState, asked: Proxy) -> Proxy:
@@ -45,8 +61,25 @@ def admit(state: ClusterState, asked: Proxy) -> Proxy:
     return asked
 
 
+def check_label(spec: ServiceSpec, old: Service | None = None) -> None:
+    """Refuse invalid routes, unless an earlier release has stored them. Raises SpecError."""
+    label = spec.labels.get(LABEL, "")
+    if old is None or label != old.spec.labels.get(LABEL, ""):
+        check_routes(label)
+
+
 def routed_services(state: ClusterState) -> list[Service]:
     return [service for service in state.services.values() if is_routed(service.spec.labels)]
+
+
+def routed_hosts(state: ClusterState) -> set[str]:
+    labels = (service.spec.labels.get(LABEL, "") for service in state.services.values())
+    return {host for label in labels if label for host in _hosts_in(label)}
+
+
+@lru_cache(4096)
+def _hosts_in(label: str) -> tuple[str, ...]:
+    return tuple(route.host for route in valid_routes(label) if route.host)
 
 
 class LateAddresses:
@@ -114,7 +147,7 @@ def proxy_secrets(state: ClusterState) -> Mapping[str, ProxySecret]:
     """The secrets that an ingress needs, by id: certificates, answers to challenges, and logins."""
     labels = (service.spec.labels.get(LABEL, "") for service in state.services.values())
     named = {route.logins for text in labels if "auth=" in text for route in valid_routes(text)}
-    return {
+    return dict(_issued_secrets(state)) | {
         row.id: ProxySecret(
             name=row.name, labels=row.labels, data=row.data, created_at=row.created_at
         )
@@ -122,3 +155,24 @@ def proxy_secrets(state: ClusterState) -> Mapping[str, ProxySecret]:
         if not row.removed
         and (CERTIFICATE in row.labels or CHALLENGE in row.labels or row.name in named)
     }
+
+
+def is_served(issuers: Issuers, row: HostCertificate) -> bool:
+    """Whether *row* has a certificate of a kind that is enabled."""
+    is_enabled = issuers.swarm_ca if row.issuer == SWARM_CA else bool(issuers.directory)
+    return bool(row.pem) and is_enabled
+
+
+def _issued_secrets(state: ClusterState) -> Iterator[tuple[str, ProxySecret]]:
+    proxy: Proxy | None = state.find(Table.PROXY, INGRESS)
+    if proxy is None or not proxy.issuers.has_any:
+        return
+    hosts = routed_hosts(state)
+    for host, row in state.rows(Table.CERTIFICATE).items():
+        if host in hosts and is_served(proxy.issuers, row):
+            labels = {ISSUED: SWARM_CA if row.issuer == SWARM_CA else ACME}
+            issued = ProxySecret(name="", labels=labels, data=row.pem, created_at=row.updated_at)
+            yield f"certificate {host}", issued
+        if row.order is not None and row.order.token:
+            labels, answer = {CHALLENGE: row.order.token}, row.order.answer.encode()
+            yield f"challenge {host}", ProxySecret(name="", labels=labels, data=answer)

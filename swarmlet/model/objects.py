@@ -57,6 +57,8 @@ class Table(enum.StrEnum):
     VOLUME = "volume"
     FLOATING_IP = "floating_ip"
     PROXY = "proxy"
+    CERTIFICATE = "certificate"
+    ISSUER_KEY = "issuer_key"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -67,6 +69,8 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.VOLUME: 25,
     Table.FLOATING_IP: 25,
     Table.PROXY: 25,
+    Table.CERTIFICATE: 25,
+    Table.ISSUER_KEY: 25,
 }
 
 
@@ -671,6 +675,20 @@ class FloatingIp:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Issuers:
+    """Where the ingress gets certificates for the hosts that have none of a user (issuers.py)."""
+
+    directory: str = ""  # the URL of an ACME CA; "": none is asked
+    email: str = ""
+    roots: str = ""  # PEM: CAs that the directory's own HTTPS may have, besides the host's
+    swarm_ca: bool = False
+
+    @property
+    def has_any(self) -> bool:
+        return bool(self.directory) or self.swarm_ca
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Proxy:
     """The ingress or the function gateway is enabled, with these settings (proxies.py)."""
 
@@ -687,6 +705,56 @@ class Proxy:
     access_log: bool = False
     timeout: float = 0.0  # of a function's call
     callbacks: tuple[str, ...] = ()  # hosts that callbacks may go to although they are local
+    issuers: Issuers = Issuers()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IssuerKey:
+    """The key of the ACME account, or of the swarm's CA for web sites. It stays on the managers."""
+
+    table: ClassVar[Table] = Table.ISSUER_KEY
+
+    id: str  # which of the two
+    key: bytes = field(repr=False)  # PEM
+    certificate: bytes = b""  # the CA's root, PEM
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AcmeOrder:
+    """An order that an ACME CA has accepted, with all that a leader needs to finish it."""
+
+    directory: str
+    key: bytes = field(repr=False)  # of the certificate to come, PEM
+    url: str = ""
+    token: str = ""  # of the HTTP-01 challenge; "" if the host is validated already
+    answer: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HostCertificate:
+    """The certificate that the swarm has got for a host, and its attempts to get the next one."""
+
+    table: ClassVar[Table] = Table.CERTIFICATE
+
+    id: str  # the host
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    issuer: str = ""  # an ACME directory, or "swarm-ca"; "" while there is no certificate
+    pem: bytes = field(default=b"", repr=False)  # the chain and the key
+    valid_from: float = 0.0
+    valid_until: float = 0.0
+    order: AcmeOrder | None = None
+    #: The last attempt with an ACME CA: when it ended, and the seconds until the next may begin.
+    completed_at: float = 0.0
+    pause: float = 0.0
+    settings_version: int = 0  # of the Proxy with which it was made
+    error: str = ""
+    failures: int = 0  # in a row
+    limited_by: str = ""  # the directory whose rate limit is the reason for the pause
 
 
 Object: TypeAlias = (
@@ -706,5 +774,7 @@ Object: TypeAlias = (
     | BackupSchedule
     | FloatingIp
     | Proxy
+    | IssuerKey
+    | HostCertificate
     | ReplicatedVolume
 )

@@ -7,7 +7,8 @@ from typing import Any, Final
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.model.objects import Node, Proxy
+from swarmlet.model.issuers import read_issuers, write_issuers
+from swarmlet.model.objects import Issuers, Node, Proxy
 
 INGRESS: Final = "ingress"
 FUNCTIONS: Final = "functions"
@@ -44,12 +45,17 @@ def read_proxy(name: str, document: Any) -> Proxy:
         access_log=fields.flag("AccessLog"),
         timeout=fields.integer("Timeout") / 1e9 if name == FUNCTIONS else 0.0,
         callbacks=tuple(fields.texts("AllowedCallbacks")) if name == FUNCTIONS else (),
+        issuers=read_issuers(fields) if name == INGRESS else Issuers(),
     )
     fields.done()
     if not listeners_of(proxy):
         raise SpecError("--listen", "is empty, so nothing would be served")
     if proxy.listen == proxy.listen_tls and not proxy.listen.endswith(":0"):
         raise SpecError("--listen-tls", "needs another port than --listen")
+    if proxy.issuers.has_any and not proxy.listen_tls:
+        raise SpecError("--listen-tls", "is empty, so certificates would not be used")
+    if proxy.issuers.directory and not proxy.listen:
+        raise SpecError("--listen", "is empty, but an ACME CA validates hosts by HTTP at port 80")
     if proxy.node_label.startswith("=") or len(proxy.node_label) > 512:
         raise SpecError("--node-label", "is not KEY or KEY=VALUE")
     if name == FUNCTIONS and proxy.timeout <= 0:
@@ -76,7 +82,7 @@ def write_proxy(proxy: Proxy) -> dict[str, Any]:
         "AccessLog": proxy.access_log,
     }
     if proxy.id == INGRESS:
-        return document | {"ListenTLS": proxy.listen_tls}
+        return document | {"ListenTLS": proxy.listen_tls} | write_issuers(proxy.issuers)
     timeout = round(proxy.timeout * 1e9)
     return document | {"Timeout": timeout, "AllowedCallbacks": list(proxy.callbacks)}
 

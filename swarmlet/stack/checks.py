@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from swarmlet.addons.ingress.certificates import read_hosts
 from swarmlet.client.sync import Client, ClientError, Refused
-from swarmlet.model import CERTIFICATE
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.plan import CREATE, UPDATE, Change
 
@@ -39,9 +36,7 @@ def faults_beside_services(client: Client, stack: Stack, change: Change) -> Iter
     document = getattr(stack, f"{change.kind}s")[change.name]
     try:
         ask_leader(client, change.kind, document)
-        if change.kind == "secret" and CERTIFICATE in document["Labels"]:
-            read_hosts(base64.b64decode(document["Data"]))
-    except (Refused, ValueError) as exc:
+    except Refused as exc:
         yield f"{change.kind} {change.name}: {exc}"
 
 

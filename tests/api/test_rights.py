@@ -155,6 +155,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /swarm/unlockkey",
         "GET /swarmlet/backup/schedule",
         "GET /swarmlet/certificates",
+        "GET /swarmlet/ingress/ca",
         "GET /swarmlet/proxies/{name}",
         "GET /swarmlet/tokens",
         "GET /tasks/{id}/logs",

@@ -55,3 +55,9 @@ def test_a_worker_loads_nothing_of_managers() -> None:
     of_managers = ("raft", "swarmlet.manager", "swarmlet.cluster.store")
     found = {name for name in loaded if name.startswith(of_managers)}
     assert found == {"swarmlet.manager", "swarmlet.manager.errors"}  # why a call is refused
+
+
+def test_a_manager_loads_nothing_for_certificates_before_an_issuer_is_enabled() -> None:
+    loaded = loaded_by("swarmlet.daemon.manager, swarmlet.api.cluster.routes")
+    ours = "daemon.certifier", "manager.certificates", "model.servercertificates", "identity.siteca"
+    assert loaded.isdisjoint({"acme", "requests", *(f"swarmlet.{name}" for name in ours)})

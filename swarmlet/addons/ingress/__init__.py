@@ -8,7 +8,6 @@ enable` (daemon/proxies.py), or which `swarmlet ingress serve` runs in the foreg
     table.py          which route a request takes, and which tasks serve it
     guards.py         a route's allow-list and logins (pure)
     sni.py            shows each client the certificate of the host that it names
-    certificates.py   for which hosts a secret is a certificate (pure)
 
 A route is a label of its service (model/routes.py), and so it comes and goes with it. Routes, tasks
 and secrets all arrive in one table from the node's daemon, at Ingress.take(). No port of the

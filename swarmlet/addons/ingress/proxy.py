@@ -38,9 +38,9 @@ from swarmlet.addons.proxy.relay import Relay, Room
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError
 from swarmlet.files.tlskeys import load_pair
-from swarmlet.model import CERTIFICATE, Proxy
+from swarmlet.model import Proxy
 from swarmlet.model.proxies import listeners_of
-from swarmlet.model.routes import CHALLENGE, Route
+from swarmlet.model.routes import CHALLENGE, CHALLENGE_PATH, Route
 from swarmlet.streams.addresses import without_port
 from swarmlet.util.waiting import run_program
 
@@ -51,7 +51,6 @@ REQUESTS_MAX = 4096
 #: How long a request that reaches no task tries again, and the pause before each try.
 RETRY_SECONDS, RETRY_PAUSE = 5.0, 0.1
 HTTPS_PORT = 443
-CHALLENGES = b"/.well-known/acme-challenge/"
 _ASK_FOR_LOGIN = ((b"WWW-Authenticate", b'Basic realm="Restricted", charset="UTF-8"'),)
 
 
@@ -90,14 +89,12 @@ class Ingress:
         self._destinations = {}
         self._secrets = {secret.name: secret.data for secret in table.secrets}
         self._challenges = {
-            CHALLENGES + secret.labels[CHALLENGE].encode(): secret.data
+            (CHALLENGE_PATH + secret.labels[CHALLENGE]).encode(): secret.data
             for secret in table.secrets
             if CHALLENGE in secret.labels
         }
         if self._https_port:
-            self.handshakes.take(
-                [(s.name, s.data) for s in table.secrets if CERTIFICATE in s.labels]
-            )
+            self.handshakes.take(table.secrets)
 
     def handle(self, exchange: Exchange, *, has_waited: bool = False) -> None:
         if (destination := self._admit(exchange)) is None:

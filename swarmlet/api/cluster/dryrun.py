@@ -19,7 +19,7 @@ from swarmlet.api.http.rights import Right
 from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, json_response
-from swarmlet.manager import levels, secrets
+from swarmlet.manager import levels, routing, secrets
 from swarmlet.manager.constraints import first_unmet
 from swarmlet.manager.ports import Ports
 from swarmlet.manager.replication import by_name
@@ -39,6 +39,7 @@ async def service(call: Call) -> Answer:
     current = next((one for one in state.services.values() if one.spec.name == spec.name), None)
     await check_spec(spec)
     levels.check_service(state, spec)
+    routing.check_label(spec, current)
     changing = set(fields.texts("Changing")) - {spec.name}
     staying: dict[str, Service] = {
         id_: one for id_, one in state.services.items() if one.spec.name not in changing

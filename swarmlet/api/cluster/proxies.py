@@ -4,6 +4,7 @@ POST /swarmlet/proxies/{name}            enable it, or replace its settings
 DELETE /swarmlet/proxies/{name}          disable it
 GET /swarmlet/proxies/{name}             its settings, and its state on each node that is to run it
 GET /swarmlet/proxies/{name}/state       for the leader: its state on this node
+GET /swarmlet/ingress/ca                 the root of the swarm's CA for web sites
 GET /swarmlet/routes                     the routed services and their tasks, as this node has them
 POST /swarmlet/routes/follow             the same whenever it changes (101; daemon/proxyfeed.py)
 POST /swarmlet/functions/{id}/scale      for a gateway, also on a worker: change a function's size
@@ -12,6 +13,7 @@ POST /swarmlet/functions/{id}/scale      for a gateway, also on a worker: change
 from __future__ import annotations
 
 import dataclasses
+import ssl
 from contextlib import suppress
 from typing import Any
 
@@ -21,6 +23,7 @@ from swarmlet.api.cluster.lookup import find_service
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
+from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, Upgraded, json_response
@@ -29,9 +32,11 @@ from swarmlet.manager import levels
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.kinds import Delete
 from swarmlet.model import Node, Proxy, Replicated, Table
+from swarmlet.model.issuers import SWARM_CA, missing_library
 from swarmlet.model.proxies import FUNCTIONS, LEVEL, PROXIES, read_proxy, runs_on, write_proxy
 from swarmlet.model.routes import FUNCTION, FUNCTION_REPLICAS_MAX, FUNCTION_USED
 from swarmlet.util.waiting import for_each
+lazy from swarmlet.manager.certificates import describe
 
 _PATH = "/swarmlet/proxies/{name}"
 #: Seconds that a node has to tell its state, besides the round trips.
@@ -49,6 +54,15 @@ def _name_in(call: Call) -> str:
 async def enable(call: Call) -> None:
     proxy = read_proxy(_name_in(call), await call.request.body.json())
     levels.require(call.view.state, LEVEL, "the built-in ingress and gateway")
+    if proxy.issuers.directory and (missing := missing_library()):
+        raise ApiError(400, missing)
+    if proxy.issuers.roots:
+        try:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(
+                cadata=proxy.issuers.roots
+            )
+        except ssl.SSLError, ValueError, TypeError:
+            raise SpecError("--acme-ca", "has no certificate in PEM") from None
     await call.control.put(proxy)
 
 
@@ -78,7 +92,21 @@ async def inspect(call: Call) -> Answer:
     chosen = [node for node in view.state.nodes.values() if runs_on(proxy, node)]
     await for_each(chosen, ask, at_once=ASKED_AT_ONCE)
     nodes.sort(key=lambda node: node["Name"])
-    return json_response({"Enabled": True, "Settings": write_proxy(proxy), "Nodes": nodes})
+    document = {"Enabled": True, "Settings": write_proxy(proxy), "Nodes": nodes}
+    if proxy.issuers.has_any:
+        document["Certificates"] = [
+            {"Host": host, "Error": error, "NextTry": timestamp(next_try) if next_try else ""}
+            for host, error, next_try in describe(view.state, proxy, view.now)
+        ]
+    return json_response(document)
+
+
+async def root_certificate(call: Call) -> Answer:
+    if (found := call.view.state.find(Table.ISSUER_KEY, SWARM_CA)) is None:
+        raise ApiError(
+            404, "the swarm has no CA for web sites yet; see `ingress enable --swarm-ca`"
+        )
+    return json_response({"Certificate": found.certificate.decode()})
 
 
 def _state_here(call: Call, name: str) -> dict[str, Any]:
@@ -144,6 +172,7 @@ ROUTES = (
     Route("DELETE", _PATH, Once(disable, 204), Right.MANAGE),
     Route("GET", _PATH, inspect, Right.MANAGE),
     Route("GET", f"{_PATH}/state", state, Right.NODE),
+    Route("GET", "/swarmlet/ingress/ca", root_certificate, Right.MANAGE),
     Route("GET", "/swarmlet/routes", routes, Right.HOST),
     Route("POST", "/swarmlet/routes/follow", follow, Right.HOST),
     Route("POST", "/swarmlet/functions/{id}/scale", scale_function, Right.OWN),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import dataclasses
+import ssl
 from typing import Any
 
 import trio
@@ -15,12 +16,15 @@ from swarmlet.agent.templates import check_content
 from swarmlet.api.cluster.resources import Resource
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
+from swarmlet.docker.wellknown import CONTENT_BYTES_MAX
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, json_response
 from swarmlet.manager.kinds import listed
 from swarmlet.manager.secrets import TEMPLATINGS
 from swarmlet.model import CERTIFICATE, Config, Secret, Table
+lazy from swarmlet.files.tlskeys import load_site
+lazy from swarmlet.model.servercertificates import check_new
 
 UNCHANGEABLE = "cannot be changed, only updates to Labels are allowed; create another one"
 
@@ -39,6 +43,8 @@ class Payloads[P: (Secret, Config)](Resource[P]):
         templating = _read_templating(fields)
         if templating in TEMPLATINGS:
             await trio.to_thread.run_sync(check_content, data)
+        if self._cls is Secret and CERTIFICATE in labels:
+            await trio.to_thread.run_sync(_check_certificate, data)
         return self._cls(id="", name=name, data=data, labels=labels, templating=templating)
 
     def read_update(self, fields: Fields, current: P) -> P:
@@ -49,6 +55,8 @@ class Payloads[P: (Secret, Config)](Resource[P]):
             raise SpecError("Data", UNCHANGEABLE)
         if _read_templating(fields) not in ("", current.templating):
             raise SpecError("Templating", UNCHANGEABLE)
+        if self._cls is Secret and CERTIFICATE in labels and CERTIFICATE not in current.labels:
+            _check_certificate(current.data)
         return dataclasses.replace(current, labels=labels)
 
     def write_spec(self, row: P, *, brief: bool) -> dict[str, Any]:
@@ -58,6 +66,16 @@ class Payloads[P: (Secret, Config)](Resource[P]):
         if row.templating:
             spec["Templating"] = {"Name": row.templating}
         return spec
+
+
+def _check_certificate(pem: bytes) -> None:
+    try:
+        if len(pem) > CONTENT_BYTES_MAX["secret"]:
+            return  # it is refused for its size
+        check_new(pem)
+        load_site(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), pem)
+    except ValueError as exc:
+        raise SpecError(f"label {CERTIFICATE}", f"the secret {exc}") from None
 
 
 def _read_templating(fields: Fields) -> str:

@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from swarmlet.addons.ingress.certificates import fits, read_hosts
 from swarmlet.model.routes import LABEL, write_route
+from swarmlet.model.servercertificates import check_new, fits
 from swarmlet.stack.document import Spot
 from swarmlet.stack.origins import note_origin
 from swarmlet.util.records import dataclass
@@ -51,7 +51,7 @@ def certificate_in(
         return None
     pem = data[CHAIN].rstrip() + b"\n" + data[KEY]
     try:
-        return pem, read_hosts(pem)
+        return pem, check_new(pem).hosts
     except ValueError as exc:
         if is_needed:
             spot.refuse(f"{exc}, so HTTPS cannot use it")
@@ -91,7 +91,7 @@ def add_routes(
             )
         elif name.startswith(ORDERS):
             spot.at("metadata", "annotations", name).remark(
-                "certificates are not ordered here; apply a Secret with tls.crt and tls.key"
+                "is for cert-manager; here `swarmlet ingress enable --acme EMAIL` gets certificates"
             )
         elif name.startswith(CONTROLLERS) and name != REDIRECT:
             spot.at("metadata", "annotations", name).remark("is for another controller")

@@ -34,3 +34,18 @@ def pair_of(
     )
     secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     return certificate.public_bytes(Encoding.PEM), secret
+
+
+def chain(host: str) -> tuple[list[bytes], bytes]:
+    """The certificates of *host*, of an intermediate CA and of a root; and the key of the first."""
+    now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
+    common = host, "intermediate", "root"
+    names = [x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, one)]) for one in common]
+    keys = [ec.generate_private_key(ec.SECP256R1()) for _ in names]
+    certificates = [
+        x509.CertificateBuilder(names[by], names[own], keys[own].public_key(), 1, now, now + day)
+        .sign(keys[by], hashes.SHA256())
+        .public_bytes(Encoding.PEM)
+        for own, by in ((0, 1), (1, 2), (2, 2))
+    ]
+    return certificates, keys[0].private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())

@@ -11,14 +11,36 @@ from unittest.mock import patch
 import pytest
 import trio
 from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    PrivateFormat,
+    load_pem_private_key,
+)
 
-from swarmlet.addons.ingress.certificates import read_hosts
 from swarmlet.addons.ingress.sni import Handshakes
+from swarmlet.addons.proxy.feed import Secret
 from swarmlet.addons.proxy.loop import Loop
 from swarmlet.addons.proxy.server import Server, open_listener
-from tests.addons.ingress.pairs import pair, pair_of
+from swarmlet.model import CERTIFICATE
+from swarmlet.model.routes import ISSUED
+from swarmlet.model.servercertificates import check_new
+from tests.addons.ingress.pairs import chain, pair, pair_of
 from tests.identity.damage import each_damaged
+
+
+def secrets(named: list[tuple[str, bytes]]) -> list[Secret]:
+    return [Secret(name, {CERTIFICATE: ""}, pem) for name, pem in named]
+
+
+def locked(key: bytes, form: PrivateFormat = PrivateFormat.PKCS8) -> bytes:
+    encryption = BestAvailableEncryption(b"word")
+    return load_pem_private_key(key, None).private_bytes(Encoding.PEM, form, encryption)
+
+
+def read_hosts(pem: bytes) -> tuple[str, ...]:
+    return check_new(pem).hosts
 
 
 @pytest.fixture
@@ -57,8 +79,10 @@ async def test_each_host_has_its_certificate_and_a_broken_one_is_its_own_harm(
     handshakes, port = server
     shop, all_ = pair("shop.example.com"), pair("*.example.com", "example.com")
     broken = pair("broken.example.org")[0] + pair("other")[1]
-    handshakes.take([("bad", broken), ("shop", b"".join(shop)), ("all", b"".join(all_[::-1]))])
-    assert "secret=bad: it has a private key that is not the one of its first cert" in caplog.text
+    handshakes.take(
+        secrets([("bad", broken), ("shop", b"".join(shop)), ("all", b"".join(all_[::-1]))])
+    )
+    assert "bad is not used: it has a private key that is not the one of its first" in caplog.text
     for host, names in (
         ("shop.example.com", ["shop.example.com"]),
         ("WWW.example.com", ["*.example.com", "example.com"]),
@@ -81,21 +105,21 @@ async def test_a_wildcard_stands_in_for_a_certificate_that_has_ended(
 ) -> None:
     handshakes, port = server
     new, old = pair("*.example", days=wide), pair("a.example", days=own)
-    handshakes.take([("new", b"".join(new)), ("old", b"".join(old))])
+    handshakes.take(secrets([("new", b"".join(new)), ("old", b"".join(old))]))
     assert (await greet(port, "a.example"))[0] == [name]
 
 
 async def test_a_changed_certificate_ends_no_connection(server: tuple[Handshakes, int]) -> None:
     handshakes, port = server
     old, new = (b"".join(pair("a.example", number=number)) for number in (1, 2))
-    handshakes.take([("a", old)])
+    handshakes.take(secrets([("a", old)]))
     async with connect(port, "a.example") as before:
-        handshakes.take([("a.2", new), ("a", old)])
+        handshakes.take(secrets([("a.2", new), ("a", old)]))
         assert (await greet(port, "a.example"))[1] == 2, "the newest comes first"
         await before.send_all(b"GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
         assert b"200" in await before.receive_some()
         assert shown(before)[1] == 1
-    handshakes.take([("a.3", new[:200]), ("a", old)])
+    handshakes.take(secrets([("a.3", new[:200]), ("a", old)]))
     assert (await greet(port, "a.example"))[1] == 1, "a broken new one changes nothing"
 
 
@@ -106,6 +130,13 @@ async def test_a_changed_certificate_ends_no_connection(server: tuple[Handshakes
         (pair("a")[0], "no private key"),
         (pair("a")[1], "no certificate"),
         (pair("a")[0] + pair("b")[1], "not the one of its first certificate"),
+        (pair("b")[0] + b"".join(pair("a")), "wrong order: put the site's certificate first"),
+        (pair("a")[0] + locked(pair("a")[1]), "private key with a password"),
+        (pair("a")[0] + locked(pair("a")[1], PrivateFormat.TraditionalOpenSSL), "with a password"),
+        (pair("a")[0] + pair("a")[1][:80], "private key that cannot be read"),
+        (b"".join(pair_of(ec.generate_private_key(ec.SECP256K1()), "a")), "kind of key"),
+        (pair("a")[0] * 11 + pair("a")[1], "a chain has at most 10"),
+        (bytes(range(256)) * 9, "no certificate"),
         (b"0\x82\x01\x02", "not in PEM"),
     ],
 )
@@ -137,9 +168,9 @@ def test_the_serial_number_0_is_taken() -> None:
 def test_a_new_certificate_is_the_only_one_that_is_read() -> None:
     handshakes = Handshakes()
     old, kept, new = ((host, b"".join(pair(host))) for host in ("old", "kept", "new"))
-    handshakes.take([old, kept])
-    with patch("swarmlet.addons.ingress.sni.load_text") as load:
-        handshakes.take([new, kept])
+    handshakes.take(secrets([old, kept]))
+    with patch("swarmlet.addons.ingress.sni.load_site") as load:
+        handshakes.take(secrets([new, kept]))
     assert load.call_count == 1
     assert list(filter(handshakes.has_certificate, ("old", "kept", "new"))) == ["kept", "new"]
 
@@ -153,3 +184,32 @@ def test_an_rsa_key_is_judged_by_a_signature_and_not_by_its_primes() -> None:
     der = der.replace(prime.to_bytes(128), (prime - 1).to_bytes(128))
     with pytest.raises(ValueError, match="private key that is damaged"):
         read_hosts(certificate + first + base64.encodebytes(der) + last)
+
+
+def test_each_certificate_of_a_chain_must_have_issued_an_earlier_one() -> None:
+    (site, middle, root), key = chain("a.example")
+    for good in [site], [site, middle], [site, middle, root], [site, site, middle]:
+        assert read_hosts(b"".join(good) + key) == ("a.example",)
+    for bad in [site, root, middle], [site, middle, pair("b")[0]], [middle, site]:
+        with pytest.raises(ValueError, match="wrong order"):
+            read_hosts(b"".join(bad) + key)
+
+
+@pytest.mark.parametrize(("days", "number"), [(1, 1), (-1, 2)])
+async def test_a_users_certificate_wins_over_an_issued_one_while_it_is_valid(
+    server: tuple[Handshakes, int], days: int, number: int
+) -> None:
+    handshakes, port = server
+    issued = Secret("", {ISSUED: "acme"}, b"".join(pair("a.example", number=2)))
+    own = secrets([("own", b"".join(pair("*.example", number=1, days=days)))])
+    handshakes.take([issued, *own])
+    assert (await greet(port, "a.example"))[1] == number
+
+
+async def test_an_expired_certificate_does_not_replace_a_valid_one(
+    server: tuple[Handshakes, int],
+) -> None:
+    handshakes, port = server
+    new, old = pair("a.example", number=2, days=-1), pair("a.example", number=1)
+    handshakes.take(secrets([("new", b"".join(new)), ("old", b"".join(old))]))
+    assert (await greet(port, "a.example"))[1] == 1

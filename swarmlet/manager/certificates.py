@@ -1,0 +1,191 @@
+"""Decides which hosts get a certificate from which issuer, and when. Pure.
+
+Each host of a route has one HostCertificate, unless a user's own certificate covers it. It comes
+from the ACME CA if that is enabled and can validate the host. The swarm's CA signs for the others,
+and for those whose order has failed while they have no valid certificate. daemon/certifier.py
+carries the steps out.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from swarmlet.cluster.state import ClusterState
+from swarmlet.manager.routing import is_served, routed_hosts
+from swarmlet.model import CERTIFICATE, HostCertificate, Proxy, Table
+from swarmlet.model.issuers import SWARM_CA, is_address, is_host, why_not_by_acme
+from swarmlet.model.proxies import INGRESS, runs_on
+from swarmlet.model.servercertificates import Validity, read_validity
+
+MINUTE, HOUR, DAY = 60.0, 3600.0, 86400.0
+#: The part of its lifetime after which a certificate is renewed, as Let's Encrypt advises.
+RENEW_AFTER: Final = 2 / 3
+#: After each failure in a row. Let's Encrypt allows a host five failed validations in an hour.
+PAUSES: Final = 2 * MINUTE, 5 * MINUTE, 15 * MINUTE, 45 * MINUTE, 2 * HOUR, 6 * HOUR
+#: After a rate limit: if the CA names no time, and at most.
+LIMITED_PAUSE, LIMITED_PAUSE_MAX = HOUR, 7 * DAY
+#: After a success, so that a clock which is far ahead does not order again and again.
+ISSUED_PAUSE_MAX: Final = 2 * DAY
+#: How long before a user's certificate ends another one is got, to take over then.
+TAKE_OVER: Final = 3 * HOUR
+ERROR_CHARACTERS_MAX: Final = 500
+ADDRESSES_MAX: Final = 100
+
+
+class Action(enum.Enum):
+    ORDER = enum.auto()  # take the next step with the ACME CA
+    SIGN = enum.auto()  # with the swarm's CA
+    FORGET = enum.auto()
+
+
+class Step(NamedTuple):
+    due: float
+    host: str
+    action: Action
+
+
+def plan(state: ClusterState, now: float) -> list[Step]:
+    """Return what is to be done if nothing changes, the earliest first."""
+    proxy: Proxy | None = state.find(Table.PROXY, INGRESS)
+    rows: Mapping[str, HostCertificate] = state.rows(Table.CERTIFICATE)
+    steps: list[Step] = []
+    if proxy is not None and proxy.issuers.has_any:
+        is_running = any(runs_on(proxy, node) for node in state.nodes.values())
+        for host, needed_from in _needs(state).items():
+            row = rows.get(host) or HostCertificate(id=host)
+            steps += (
+                Step(max(due, needed_from), host, action)
+                for due, action in _steps(proxy, row, now)
+                if is_running or action is Action.SIGN
+            )
+    # The others stay while they are valid, so that a route which comes back needs no new order.
+    wanted = {step.host for step in steps if step.due <= max(now, _end_of(rows.get(step.host)))}
+    steps += (
+        Step(_end_of(row), host, Action.FORGET) for host, row in rows.items() if host not in wanted
+    )
+    return sorted(steps, key=lambda step: step.due)
+
+
+def _end_of(row: HostCertificate | None) -> float:
+    """Until when the row is of any use. Its count of failures is, for a day after the pause."""
+    if row is None:
+        return 0.0
+    return max(row.valid_until, max(row.completed_at, row.updated_at) + row.pause + DAY)
+
+
+def _steps(proxy: Proxy, row: HostCertificate, now: float) -> Iterator[tuple[float, Action]]:
+    issuers = proxy.issuers
+    renewal = row.valid_from + RENEW_AFTER * (row.valid_until - row.valid_from)
+    can_order = bool(issuers.directory) and not why_not_by_acme(row.id, issuers.directory)
+    if can_order:
+        due = renewal if row.issuer == issuers.directory else 0.0
+        yield max(due, next_try(proxy, row)), Action.ORDER
+    if issuers.swarm_ca and (row.error or not can_order):
+        if row.issuer == SWARM_CA:  # also if it was signed while the clock was ahead
+            yield (renewal if row.valid_from <= now else 0.0), Action.SIGN
+        else:
+            yield (row.valid_until if is_served(issuers, row) else 0.0), Action.SIGN
+
+
+def next_try(proxy: Proxy, row: HostCertificate) -> float:
+    """Running `ingress enable` again ends a pause, unless that CA has asked for it."""
+    if row.limited_by != proxy.issuers.directory and proxy.version > row.settings_version:
+        return 0.0
+    return row.completed_at + row.pause
+
+
+def _needs(state: ClusterState) -> dict[str, float]:
+    """Return the hosts, each with the time from which no user's certificate covers it."""
+    covered: dict[str, float] = {}
+    for secret in state.rows(Table.SECRET).values():
+        if CERTIFICATE in secret.labels and not secret.removed and (own := _read(secret.data)):
+            covered |= {host: max(own.end, covered.get(host, 0.0)) for host in own.hosts}
+    return {
+        host: max(covered.get(name, 0.0) for name in (host, f"*.{host.partition('.')[2]}"))
+        - TAKE_OVER
+        for host in sorted(routed_hosts(state))
+        if is_host(host)
+    }
+
+
+@lru_cache(1024)
+def _read(pem: bytes) -> Validity | None:
+    try:
+        return read_validity(pem)
+    except ValueError:
+        return None
+
+
+def names_for(state: ClusterState, host: str) -> list[str]:
+    """A client that uses an address names no host, so the newest of their certificates has all."""
+    if not is_address(host):
+        return [host]
+    others = {*routed_hosts(state), *state.rows(Table.CERTIFICATE)} - {host}
+    return [host, *sorted(filter(is_address, others))][:ADDRESSES_MAX]
+
+
+def signed(row: HostCertificate, pem: bytes) -> HostCertificate:
+    """The swarm's CA has signed one. Attempts with the ACME CA go on as before."""
+    _, start, end = read_validity(pem, with_addresses=True)
+    return dataclasses.replace(row, issuer=SWARM_CA, pem=pem, valid_from=start, valid_until=end)
+
+
+def issued(proxy: Proxy, row: HostCertificate, pem: bytes, now: float) -> HostCertificate:
+    """The ACME CA has issued one. Raises ValueError if it is of no use."""
+    hosts, start, end = read_validity(pem)
+    if row.id not in hosts:
+        raise ValueError("is for another host")
+    return HostCertificate(
+        id=row.id,
+        issuer=proxy.issuers.directory,
+        pem=pem,
+        valid_from=start,
+        valid_until=end,
+        completed_at=now,
+        pause=min((end - start) / 3, ISSUED_PAUSE_MAX),
+        settings_version=proxy.version,
+    )
+
+
+def failed(
+    proxy: Proxy,
+    row: HostCertificate,
+    error: str,
+    now: float,
+    *,
+    is_over: bool = False,
+    is_limited: bool = False,
+    retry_after: float = 0.0,
+) -> HostCertificate:
+    """An attempt has failed. The order is kept unless it *is_over*: the CA may have issued."""
+    asked = retry_after or (LIMITED_PAUSE if is_limited else 0.0)
+    usual = PAUSES[min(row.failures, len(PAUSES) - 1)]
+    printable = "".join(letter if letter.isprintable() else " " for letter in error)
+    return dataclasses.replace(
+        row,
+        order=None if is_over else row.order,
+        error=printable[:ERROR_CHARACTERS_MAX],
+        failures=row.failures + 1,
+        completed_at=now,
+        pause=max(usual, min(asked, LIMITED_PAUSE_MAX)),
+        limited_by=proxy.issuers.directory if is_limited else "",
+        settings_version=proxy.version,
+    )
+
+
+def describe(state: ClusterState, proxy: Proxy, now: float) -> Iterator[tuple[str, str, float]]:
+    """Yield each host that needs an issuer, its last error, and the time of the next try or 0."""
+    issuers = proxy.issuers
+    for host, needed_from in _needs(state).items() if issuers.directory else ():
+        row = state.find(Table.CERTIFICATE, host) or HostCertificate(id=host)
+        if needed_from > now:
+            continue
+        if reason := why_not_by_acme(host, issuers.directory):
+            if not issuers.swarm_ca:
+                yield host, f"{reason}; add --swarm-ca, or a certificate of your own", 0.0
+        else:
+            yield host, row.error, max(next_try(proxy, row), now) if row.error else 0.0

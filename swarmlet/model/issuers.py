@@ -1,0 +1,100 @@
+"""The issuers of the ingress's certificates: their settings, and the hosts that each can serve."""
+
+from __future__ import annotations
+
+import re
+import sys
+from importlib.util import find_spec
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.model.objects import Issuers
+
+#: The two kinds of issuers. They are the ids of their keys, and what `ingress ls` shows.
+ACME: Final = "acme"
+SWARM_CA: Final = "swarm-ca"
+LETS_ENCRYPT: Final = "https://acme-v02.api.letsencrypt.org/directory"
+#: Seconds for one step of an order with an ACME CA.
+STEP_SECONDS_MAX: Final = 240
+ROOTS_BYTES_MAX: Final = 16 * 1024
+
+_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+_HOST = re.compile(rf"(?:\*\.)?(?:{_LABEL}\.)*{_LABEL}")
+_EMAIL = re.compile(r"[!-~]{1,64}@[A-Za-z0-9.-]{1,253}")
+#: Top-level domains that are reserved or common in LANs, and that no public CA issues for.
+_PRIVATE = {"arpa", "corp", "example", "home", "internal", "invalid", "lan", "local"}
+_PRIVATE |= {"localdomain", "localhost", "test"}
+
+
+def read_issuers(fields: Fields) -> Issuers:
+    """Raises SpecError, which names the flag."""
+    email, directory = fields.text("ACMEEmail"), fields.text("ACMEDirectory")
+    roots = fields.text("ACMERoots")
+    if not email and (directory or roots):
+        raise SpecError("--acme-directory" if directory else "--acme-ca", "needs --acme EMAIL")
+    if email and (not _EMAIL.fullmatch(email) or email.count("@") > 1):
+        raise SpecError("--acme", f"{email[:80]!r} is not an email address")
+    if directory and not _is_https(directory):
+        raise SpecError("--acme-directory", f"{directory[:80]!r} is not an https:// URL")
+    if len(roots) > ROOTS_BYTES_MAX:
+        raise SpecError("--acme-ca", f"has more than {ROOTS_BYTES_MAX} bytes; give only the root")
+    return Issuers(
+        email=email,
+        directory=directory or (LETS_ENCRYPT if email else ""),
+        roots=roots,
+        swarm_ca=fields.flag("SwarmCA"),
+    )
+
+
+def _is_https(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        is_whole = parts.scheme == "https" and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False
+    return is_whole and re.fullmatch(r"[!-~]{1,2048}", url) is not None
+
+
+def write_issuers(issuers: Issuers) -> dict[str, Any]:
+    """Only what is set."""
+    document = {
+        "ACMEEmail": issuers.email,
+        "ACMEDirectory": issuers.directory,
+        "ACMERoots": issuers.roots,
+        "SwarmCA": issuers.swarm_ca,
+    }
+    return {key: value for key, value in document.items() if value}
+
+
+def missing_library() -> str:
+    """Say how to install the library for ACME on this node; "" if it is there."""
+    if find_spec("acme") is not None:
+        return ""
+    return (
+        f"ACME needs a library on each manager: `{sys.executable} -m pip install 'swarmlet[acme]'`"
+    )
+
+
+def is_host(host: str) -> bool:
+    """Whether a certificate can name *host*."""
+    return len(host) <= 253 and _HOST.fullmatch(host) is not None
+
+
+def is_address(host: str) -> bool:
+    """No top-level domain is a number."""
+    return host.rpartition(".")[2].isdecimal()
+
+
+def why_not_by_acme(host: str, directory: str) -> str:
+    """Why to ask that CA for *host* would be in vain; "" if it would not."""
+    top = host.rpartition(".")[2]
+    if host.startswith("*."):
+        return "HTTP-01 cannot validate a wildcard"
+    if is_address(host):
+        return "certificates for addresses are not ordered"
+    is_public_ca = (urlsplit(directory).hostname or "").endswith(".letsencrypt.org")
+    if is_public_ca and (top == host or top in _PRIVATE):
+        return "Let's Encrypt issues only for public names"
+    return ""
