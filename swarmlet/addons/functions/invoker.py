@@ -36,8 +36,9 @@ logger = logging.getLogger(__name__)
 LOOK_SECONDS = 5.0
 #: For a first task to come, with its image.
 START_SECONDS = 120.0
-#: From one look for a task that is on its way to the next: at first, and at most.
-STARTING_PAUSE, STARTING_PAUSE_MAX = 0.005, 1.0
+#: From one look for a task that is on its way to the next: at first, and at most. The news that
+#: one is ready ends the pause.
+STARTING_PAUSE, STARTING_PAUSE_MAX = 0.25, 1.0
 #: Seconds that a call waits before it asks whether the last task has failed.
 DOUBT_SECONDS = 0.5
 #: What the error of a task begins with whose place is empty until the swarm tries again.
@@ -173,7 +174,7 @@ class Calls:
 
     async def _advance(self, function: Function, began: float) -> None:
         """Have a first task made, or try those that started. Raises CallFailed, ClientError."""
-        function.listening, rung = None, self.feed.changed.rung
+        function.listening = None
         waited = trio.current_time() - began
         try:
             started = await self._find_started(function, waited)
@@ -194,7 +195,8 @@ class Calls:
                 nursery.start_soon(self._try, function, backend, nursery.cancel_scope)
         if function.listening is None:
             with trio.move_on_after(min(max(STARTING_PAUSE, waited / 10), STARTING_PAUSE_MAX)):
-                await self.feed.changed.wait_beyond(rung)
+                while self.ready_task(function) is None:
+                    await self.feed.changed.wait()
 
     @staticmethod
     async def _try(function: Function, backend: Backend, others: trio.CancelScope) -> None:
