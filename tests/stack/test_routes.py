@@ -118,8 +118,5 @@ def test_an_export_gives_the_routes_back() -> None:
     again = read_text("s", json.dumps(document), Findings())
     assert again.services["s_web"]["Labels"] == spec["Labels"]
 
-    (ingress,) = (
-        one for one in write_services("s", "web", spec, set()) if one["kind"] == "Ingress"
-    )
-    hosts = [rule["host"] for rule in ingress["spec"]["rules"]]
-    assert hosts == ["b"], "an Ingress cannot guard the other one"
+    kinds = [one["kind"] for one in write_services("s", "web", spec, set())]
+    assert "Ingress" not in kinds, "it could not guard the route"

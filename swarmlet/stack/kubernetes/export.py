@@ -22,7 +22,7 @@ from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
 from swarmlet.model.networkoptions import LAN_MODES
 from swarmlet.model.podnames import DOMAIN, tasks_name
 from swarmlet.model.replicatedvolumes import asks_for_copies, whole_mib, write_size
-from swarmlet.model.routes import LABEL, Route, join_routes, read_routes, split_routes
+from swarmlet.model.routes import LABEL, Route, read_routes
 from swarmlet.model.secretenv import NO_FILE, placeholder
 from swarmlet.model.specs import (
     ACCESS,
@@ -242,7 +242,7 @@ def _made_up(wanted: str, taken: set[str]) -> str:
 
 def write_services(stack: str, name: str, spec: Document, taken: set[str]) -> Iterator[Document]:
     """Those of the workload *name*, and its Ingresses. Names that it makes up go into *taken*."""
-    routes = list(filter(_fits_ingress, read_routes(name, spec["Labels"].get(LABEL, ""))))
+    routes = _ingress_routes(name, spec)
     kind, listed, apart = _ports(spec, routes)
     aliases = _aliases(spec)
     # Only a Service gives a name together with its namespace.
@@ -343,9 +343,13 @@ def _ports(spec: Document, routes: Sequence[Route]) -> tuple[str, list[Document]
     return kind, _named_ports(list(ports.values())), _outer_ports(published) if apart else []
 
 
-def _fits_ingress(route: Route) -> bool:
-    """An Ingress has no words for the other options, and would open a guarded route to all."""
-    return route.options in ([], ["http"])
+def _ingress_routes(name: str, spec: Document) -> list[Route]:
+    """All routes, or none if one has an option that an Ingress cannot express.
+
+    An Ingress with only the others could open a guarded path to all, as part of a shorter one.
+    """
+    routes = read_routes(name, spec["Labels"].get(LABEL, ""))
+    return routes if all(route.options in ([], ["http"]) for route in routes) else []
 
 
 def _ingresses(
@@ -435,9 +439,8 @@ class Writer:
         ((mode, counts),) = spec["Mode"].items()
         ours = NAMESPACE, IMAGE, LABEL, RECREATE, BACKOFF_LIMIT
         labels = {k: v for k, v in spec["Labels"].items() if k not in ours}
-        texts = split_routes(spec["Labels"].get(LABEL, ""))
-        if own := [text for text in texts if not _fits_ingress(read_routes(name, text)[0])]:
-            labels[LABEL] = join_routes(own)
+        if spec["Labels"].get(LABEL) and not _ingress_routes(name, spec):
+            labels[LABEL] = spec["Labels"][LABEL]
         if mode.endswith("Job"):
             again = spec["TaskTemplate"]["RestartPolicy"]
             limit = 0 if again.get("Condition") == "none" else again.get("MaxAttempts", 6)
