@@ -10,6 +10,7 @@ import json
 import os
 import re
 import time
+from functools import partial
 
 import pytest
 
@@ -161,3 +162,59 @@ async def addresses(s: Swarm, host: Host) -> str:
         if one["Network"]["Spec"]["Name"] == "shop"
     ]
     return str(found)
+
+
+#: Leaves the machine with about 60 MB that it can use, as a small board under load has.
+BALLAST = """
+mkdir /run/ballast && mount -t tmpfs -o size=100% tmpfs /run/ballast
+fallocate -l $(($(awk '/MemAvailable/ {print $2}' /proc/meminfo) - 60000))K /run/ballast/file
+"""
+
+
+async def test_a_replicated_volume_grows_in_use_and_is_written_to_with_little_memory() -> None:
+    """Both need CAP_SYS_RESOURCE, which a container that runs the other levels may lack."""
+    async with Lab(0) as lab, Machine(lab.network, 9, alone=True, told=tell) as machine:
+
+        async def inside(script: str) -> str:
+            words = "swarmlet", "exec", "user", "sh", "-ec", script
+            return (await machine.run(*words, within=3 * TIMEOUT)).stdout
+
+        async def wait_for(script: str) -> None:
+            try:
+                look = partial(inside, f"{script}; echo ok")
+                await eventually(look, within=3 * TIMEOUT, every=LOOK_EVERY)
+            except AssertionError:
+                print(await machine.run("journalctl", "-u", "swarmlet", "-n", "80"))
+                raise
+
+        await machine.run("swarmlet", "install", "--advertise", machine.address)
+        await machine.run("swarmlet", "init")
+        await machine.run("python3", "-c", IMPORT)
+        await machine.run(
+            "swarmlet", "volume", "create", "-o", "copies=1", "-o", "size=64m", "data"
+        )
+        options = "--detach", "--name=user", "--restart=always", "--stop-timeout=0", "-v", "data:/d"
+        await machine.run("swarmlet", "run", *options, "--network=none", "busybox", "sleep", "9999")
+
+        await machine.run("swarmlet", "volume", "update", "--size", "512m", "data")
+        await wait_for("test $(df -m /d | awk 'NR == 2 {print $2}') -gt 450")
+
+        await machine.run("sh", "-ec", BALLAST)
+        await inside("yes | head -c 150000000 > /d/large; sync /d/large")
+        assert "oom_kill 0" in (await machine.run("cat", "/proc/vmstat")).stdout
+        await machine.run("umount", "/run/ballast")
+
+        # This kernel cannot resend the requests that a server of FUSE had read when it died.
+        kill = "for n in 1 2 3; do sleep 15; kill -9 $(grep -o '[0-9]*' $0 | head -1); done"
+        copy = "until [ -e /d/end ]; do dd if=/d/large of=/d/copy bs=1M count=9 conv=fsync; done"
+        await machine.run("swarmlet", "exec", "-d", "user", "sh", "-ec", f"{copy}; touch /d/ended")
+        await machine.run("sh", "-c", kill, "/run/swarmlet/helpers/storage")
+        await inside("touch /d/end")
+        await wait_for("test -e /d/ended")
+
+        await inside("echo unflushed > /d/file")
+        await machine.shut_down_and_boot()
+        await wait_for("grep -q unflushed /d/file")
+        await inside("echo flushed > /d/file; sync /d/file")
+        await machine.cut_power()
+        await wait_for("grep -qx flushed /d/file; test $(stat -c %s /d/large) = 150000000")
