@@ -24,17 +24,15 @@ async def founder(folder: Path, advertise: str = "127.0.0.1", listen: str = "") 
     membership, credentials, founding = await found_cluster(request, settings, vault)
     network = Mock(gateway=ip_network(GATEWAY_SUBNET), underlay_mtu=1500, tunnel_keys=())
     network.nat_tunnel = Mock(own_address="", facts=("", ""))
+    supervisor = Mock(state_dir=folder, run_dir=folder, table=Mock(boot_id="boot"))
     node = Node(
         settings=settings,
         membership=membership,
         vault=vault,
         credentials=credentials,
-        supervisor=Mock(run_dir=folder, table=Mock(boot_id="boot")),
+        supervisor=supervisor,
         images=Mock(),
-        executor=Executor(
-            Mock(run_dir=folder, table=Mock(boot_id="boot")),
-            Volumes(settings.state_dir / "volumes"),
-        ),
+        executor=Executor(supervisor, Volumes(settings.state_dir / "volumes")),
         overrides=Mock(),
         network=network,
         boundary=NO_FILES,
