@@ -20,13 +20,13 @@ ENTRIES_MAX: Final = 256
 
 
 def parse_listen(text: str, flag: str) -> tuple[str, int]:
-    """Read ADDRESS:PORT; without an address it is all of IPv4 and IPv6. Raises SpecError."""
-    address, colon, port = text.rpartition(":")
+    """Read [ADDRESS:]PORT; without an address it is all of IPv4 and IPv6. Raises SpecError."""
+    address, _, port = text.rpartition(":")
     address = "127.0.0.1" if address == "localhost" else address.strip("[]")
     try:
         if address:
             ip_address(address)
-        if not (colon and port.isascii() and port.isdecimal() and int(port) < 65_536):
+        if not (port.isascii() and port.isdecimal() and int(port) < 65_536):
             raise ValueError
     except ValueError:
         raise SpecError(flag, f"{text[:60]} is not ADDRESS:PORT, such as 0.0.0.0:80") from None

@@ -98,7 +98,8 @@ class Handshakes:
         if found := self._certificates.find(host, time.time()):
             connection.context = found.context
         elif not self.has_default:
-            logger.warning("client without a certificate for its host=%.100r", host)
+            # Not a warning: any scanner of the internet could fill the log with it.
+            logger.debug("client without a certificate for its host=%.100r", host)
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
         return None
 

@@ -6,6 +6,7 @@ import pytest
 
 from swarmlet.addons.ingress.table import Index
 from swarmlet.fields.errors import SpecError
+from swarmlet.model.proxies import parse_listen
 from swarmlet.model.routes import read_routes
 
 ROUTES = [
@@ -57,3 +58,8 @@ def test_options_are_read_as_they_are_written() -> None:
 def test_a_guard_that_cannot_be_kept_is_refused(options: str) -> None:
     with pytest.raises(SpecError):
         read_routes("web", f"shop 80 {options}")
+
+
+@pytest.mark.parametrize(("text", "address"), [("80", ""), (":80", ""), ("[::1]:80", "::1")])
+def test_a_port_alone_is_listened_on_at_all_addresses(text: str, address: str) -> None:
+    assert parse_listen(text, "--listen") == (address, 80)
