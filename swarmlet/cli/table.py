@@ -72,6 +72,7 @@ _IMAGES = {
 SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
     "Swarm": {
         **_INIT,
+        "status": ("status:status", "Show whether the swarm is well, and what to do if not"),
         "node": ("", "Manage the nodes of the swarm"),
         "service": ("", "Manage services: containers that the swarm keeps running"),
         "stack": ("", "Manage stacks: the services of a Compose file"),

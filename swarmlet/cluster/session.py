@@ -291,6 +291,8 @@ class HostView:
     emulates: tuple[str, ...] = ()  # architectures, beside its own
     reserved: tuple[tuple[int, int], ...] = ()  # first and last ports that its administrator keeps
     is_log_short: bool = False  # the disk of its Raft log has no room for the reserve
+    is_disk_low: bool = False  # that of its state directory will soon be full
+    is_memory_low: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from swarmlet.images.extract import FREE_BYTES_MIN
 from swarmlet.runtime.pids import seconds_since, start_ticks
+from swarmlet.util.hostmemory import memory_bytes
 
 #: From the init's start. systemd waits 90 s for a device or the network, and as long for a mount.
 BOOT_SECONDS = 180.0
@@ -61,6 +62,36 @@ def disk_fault(folder: str, before: str = "") -> str:
         return "full"
     # Some file systems have as many as there is room for, and say 0 of 0.
     return "out of inodes" if disk.f_files and not disk.f_favail else ""
+
+
+#: A disk or the memory is low when less than this share of it is free, and less than these bytes.
+LOW_SHARE, LOW_DISK_BYTES, LOW_MEMORY_BYTES = 0.1, 5 << 30, 512 << 20
+
+
+def is_low(free: int, size: int, enough: int, *, was_low: bool) -> bool:
+    """It stays low until clearly more is free, so that a node near the limit does not flap."""
+    return free < min(LOW_SHARE * size, enough) * (ROOM_TIMES if was_low else 1)
+
+
+def disk_space(folder: str) -> tuple[int, int]:
+    """Return the free bytes and the size of the disk of *folder*; zeros if it cannot be read."""
+    try:
+        disk = os.statvfs(folder)
+    except OSError:
+        return 0, 0
+    return disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
+
+
+def low_resources(folder: str, before: tuple[bool, bool]) -> tuple[bool, bool]:
+    """Whether the disk of *folder* is low, and whether the memory is. *before*: the last look's."""
+    try:
+        memory = memory_bytes("MemAvailable"), memory_bytes()
+    except OSError:  # no file descriptor is left
+        return before
+    return (
+        is_low(*disk_space(folder), LOW_DISK_BYTES, was_low=before[0]),
+        is_low(*memory, LOW_MEMORY_BYTES, was_low=before[1]),
+    )
 
 
 def advice_for(fault: str) -> str:

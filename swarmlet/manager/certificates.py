@@ -99,6 +99,21 @@ def next_try(proxy: Proxy, row: HostCertificate) -> float:
 
 
 def _needs(state: ClusterState) -> dict[str, float]:
+    """Return the hosts, each with the time from which it needs a certificate of an issuer."""
+    return {host: end - TAKE_OVER for host, end in _covered_until(state).items()}
+
+
+def expiries(state: ClusterState) -> dict[str, float]:
+    """Return when the last certificate of each routed host ends, for those that have one."""
+    rows: Mapping[str, HostCertificate] = state.rows(Table.CERTIFICATE)
+    ends = {
+        host: max(end, rows[host].valid_until if host in rows else 0.0)
+        for host, end in _covered_until(state).items()
+    }
+    return {host: end for host, end in ends.items() if end}
+
+
+def _covered_until(state: ClusterState) -> dict[str, float]:
     """Return the hosts, each with the time from which no user's certificate covers it."""
     covered: dict[str, float] = {}
     for secret in state.rows(Table.SECRET).values():
@@ -106,7 +121,6 @@ def _needs(state: ClusterState) -> dict[str, float]:
             covered |= {host: max(own.end, covered.get(host, 0.0)) for host in own.hosts}
     return {
         host: max(covered.get(name, 0.0) for name in (host, f"*.{host.partition('.')[2]}"))
-        - TAKE_OVER
         for host in sorted(routed_hosts(state))
         if is_host(host)
     }

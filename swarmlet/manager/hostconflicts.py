@@ -67,6 +67,8 @@ def usable_host(host: HostView) -> HostView:
         shuts_down=host.shuts_down,
         is_ahead=host.is_ahead,
         is_log_short=host.is_log_short,
+        is_disk_low=host.is_disk_low,
+        is_memory_low=host.is_memory_low,
         emulates=tuple(name for name in MACHINES if name in host.emulates),
         reserved=tuple(sorted(host.reserved[:PORTS_MAX])),
     )

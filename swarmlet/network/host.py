@@ -29,7 +29,7 @@ from overlay.topology import HostPort, IPNetwork, Listener, Protocol
 from swarmlet.cluster.session import HeldPort, HostView
 from swarmlet.cluster.session import HostPrefix as SurroundingView
 from swarmlet.engine.cdifiles import read_registry
-from swarmlet.engine.host import disk_fault, emulated
+from swarmlet.engine.host import disk_fault, emulated, low_resources
 from swarmlet.files.trees import remove_all
 from swarmlet.model.subnets import OF_BRIDGE
 from swarmlet.network.interfaces import is_lost
@@ -184,6 +184,7 @@ class HostObserver:
         self._state_dir = str(state_dir)
         self._advertised = advertised  # "" outside of a swarm
         self._disk_fault = ""
+        self._low = False, False  # the disk, and the memory
         self.own_sockets = own
         self._yielding: frozenset[Listener] = frozenset()
         self._memory = Memory()
@@ -256,6 +257,7 @@ class HostObserver:
             self._disk_fault = await trio.to_thread.run_sync(
                 disk_fault, self._state_dir, self._disk_fault
             )
+            self._low = await trio.to_thread.run_sync(low_resources, self._state_dir, self._low)
             self._devices = (await trio.to_thread.run_sync(read_registry)).names
             self._emulates = await trio.to_thread.run_sync(emulated)
             self._reserved = tuple(runs(await trio.to_thread.run_sync(self.read_reserved)))
@@ -401,6 +403,8 @@ class HostObserver:
             emulates=self._emulates,
             reserved=self._reserved[:PORTS_MAX],
             is_log_short=self.is_log_short(),
+            is_disk_low=self._low[0],
+            is_memory_low=self._low[1],
         )
         if view != self.view:
             self.view = view

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 
-def memory_bytes() -> int:
+def memory_bytes(field: str = "MemTotal") -> int:
     """By proc(5), meminfo: in a system container that is its share, and sysinfo(2) tells all."""
     with open("/proc/meminfo") as file:
         for line in file:
             name, _, rest = line.partition(":")
-            if name == "MemTotal":
+            if name == field:
                 return int(rest.split()[0]) * 1024
     return 0

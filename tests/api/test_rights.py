@@ -202,6 +202,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /networks",
         "GET /networks/",
         "GET /networks/{id...}",
+        "GET /swarmlet/status",
         "POST /networks/create",
         "POST /networks/prune",
     ]

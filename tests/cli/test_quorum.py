@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from swarmlet.cli.quorum import VOTERS_MAX, warn_of_quorum
+from swarmlet.api.convert.quorum import VOTERS_MAX
+from swarmlet.cli.quorum import warn_of_quorum
 from swarmlet.manager import membership
 
 

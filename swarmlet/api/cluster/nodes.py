@@ -37,7 +37,7 @@ async def list_nodes(call: Call) -> Answer:
     filters = in_lower_case(parse_filters(call.request.query, FILTERS), *VALUES)
     check_values(filters, VALUES)
     view, leader = call.view, _leader(call)
-    peers = _peers(call)
+    peers = raft_peers(call)
     nodes = [node for node in view.state.nodes.values() if _matches(node, filters)]
     nodes.sort(key=lambda node: (node.facts.hostname, node.id))
     answer = await json_list_response(write_node(node, view, leader, peers) for node in nodes)
@@ -49,7 +49,7 @@ async def list_nodes(call: Call) -> Answer:
 async def inspect_node(call: Call) -> Answer:
     view, leader = call.view, _leader(call)
     node = find_node(view.state, call.params["id"])
-    return json_response(write_node(node, view, leader, _peers(call)))
+    return json_response(write_node(node, view, leader, raft_peers(call)))
 
 
 async def update_node(call: Call) -> None:
@@ -73,7 +73,7 @@ def _leader(call: Call) -> NodeId:
     return call.node.status.node_id if call.known is None else NO_NODE
 
 
-def _peers(call: Call) -> Mapping[int, RaftPeer]:
+def raft_peers(call: Call) -> Mapping[int, RaftPeer]:
     """The managers as the leader sees them; without a leader, by whether they answer."""
     if call.known is None:
         return call.node.recovery.peers()

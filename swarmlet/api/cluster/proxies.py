@@ -75,6 +75,19 @@ async def inspect(call: Call) -> Answer:
     proxy: Proxy | None = view.state.find(Table.PROXY, name)
     if proxy is None:
         return json_response({"Enabled": False, "Nodes": []})
+    nodes = await states_on_nodes(call, proxy)
+    document = {"Enabled": True, "Settings": write_proxy(proxy), "Nodes": nodes}
+    if proxy.issuers.has_any:
+        document["Certificates"] = [
+            {"Host": host, "Error": error, "NextTry": timestamp(next_try) if next_try else ""}
+            for host, error, next_try in describe(view.state, proxy, view.now)
+        ]
+    return json_response(document)
+
+
+async def states_on_nodes(call: Call, proxy: Proxy) -> list[dict[str, str]]:
+    """Ask each node that is to run *proxy* whether it does."""
+    view = call.view
     nodes: list[dict[str, str]] = []
 
     async def ask(node: Node) -> None:
@@ -82,7 +95,7 @@ async def inspect(call: Call) -> Answer:
         seconds = ANSWER_SECONDS + CALL_ROUND_TRIPS * call.node.round_trip(node.id)
         with trio.move_on_after(seconds), suppress(ControlError, SpecError, OSError, Broken):
             if view.is_up(node.id):
-                told = await _state_from(call, node, name)
+                told = await _state_from(call, node, proxy.id)
                 state, error = told.text("State"), told.text("Error")
                 if told.integer("Version") != proxy.version:
                     state, error = "starting", ""
@@ -92,13 +105,7 @@ async def inspect(call: Call) -> Answer:
     chosen = [node for node in view.state.nodes.values() if runs_on(proxy, node)]
     await for_each(chosen, ask, at_once=ASKED_AT_ONCE)
     nodes.sort(key=lambda node: node["Name"])
-    document = {"Enabled": True, "Settings": write_proxy(proxy), "Nodes": nodes}
-    if proxy.issuers.has_any:
-        document["Certificates"] = [
-            {"Host": host, "Error": error, "NextTry": timestamp(next_try) if next_try else ""}
-            for host, error, next_try in describe(view.state, proxy, view.now)
-        ]
-    return json_response(document)
+    return nodes
 
 
 async def root_certificate(call: Call) -> Answer:

@@ -7,6 +7,7 @@ What for
 One file for each thing that has a form in Docker's API
     service.py      a service's spec, with containerspec.py and sidecars.py
     swarm.py node.py network.py task.py     the rest of what managers agree on
+    quorum.py       whether the swarm would survive the loss of a manager
     create.py       the body of `docker run`, with limits.py, mounts.py, devices.py and vms.py
     options.py      the options that services and `run` share
     containers.py   every container of this node, as `docker ps` and `docker inspect` show it

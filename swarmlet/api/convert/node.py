@@ -5,7 +5,7 @@ Pure.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from swarmlet.api.convert.plugins import PLUGINS
@@ -97,34 +97,37 @@ def write_node(
         document["Witness"] = True
     reason = ""
     if node.role is Role.MANAGER:
-        document["ManagerStatus"], reason = _write_manager(node, view, leader, peers)
-    failure = view.why_failed(node)
-    if failure and view.state.ingress and not node.ingress:
-        document["Status"]["Ingress"] = "full"
-        failure = f"it refuses connections to the ports of the ingress network: {failure}"
-    reasons = [reason, failure]
-    if ahead := view.wrong_clocks.get(node.id, 0.0):
-        clock = f"{human_age(abs(ahead)).lower()} {'ahead' if ahead > 0 else 'behind'}"
-        document["Status"]["Clock"] = clock  # ours, for `node ls`
-        reasons.append(f"its clock is {clock}: set it, or have a time server do so")
-    if disk := disk_fault(view, node.id):
-        document["Status"]["Disk"] = disk
-        reasons.append(f"its disk is {disk}: {advice_for(disk)}")
-    if lacks_address(view, node.id):
-        document["Status"]["Address"] = "lost"
-        reasons.append(advice_for_lost(facts.address))
-    if shuts_down(view, node.id):
-        document["Status"]["Host"] = "shut down"
-        reasons.append("its host was told to reboot or to power off")
-    if is_ahead(view, node.id):
-        document["Status"]["Tasks"] = "unknown"
-        reasons.append(ADVICE_FOR_AHEAD)
-    if is_outdated(node):
-        document["Status"]["Release"] = "too old"
-        reasons.append("it keeps its running tasks but gets no new ones: upgrade swarmlet there")
-    if message := "; ".join(filter(None, reasons)):
+        document["ManagerStatus"], reason = write_manager(node, view, leader, peers)
+    faults = list(node_faults(node, view))
+    # Ours, for `node ls`.
+    document["Status"] |= {name: word for name, word, _ in faults if word}
+    if message := "; ".join(filter(None, (reason, *(text for _, _, text in faults)))):
         document["Status"]["Message"] = message
     return document
+
+
+def node_faults(node: Node, view: View) -> Iterator[tuple[str, str, str]]:
+    """Yield what is wrong with *node*: the part, its state in a word or two, and an explanation."""
+    if failure := view.why_failed(node):
+        if view.state.ingress and not node.ingress:
+            refuses = "it refuses connections to the ports of the ingress network"
+            yield "Ingress", "full", f"{refuses}: {failure}"
+        else:
+            yield "Error", "", failure
+    if ahead := view.wrong_clocks.get(node.id, 0.0):
+        clock = f"{human_age(abs(ahead)).lower()} {'ahead' if ahead > 0 else 'behind'}"
+        yield "Clock", clock, f"its clock is {clock}: set it, or have a time server do so"
+    if disk := disk_fault(view, node.id):
+        yield "Disk", disk, f"its disk is {disk}: {advice_for(disk)}"
+    if lacks_address(view, node.id):
+        yield "Address", "lost", advice_for_lost(node.facts.address)
+    if shuts_down(view, node.id):
+        yield "Host", "shut down", "its host was told to reboot or to power off"
+    if is_ahead(view, node.id):
+        yield "Tasks", "unknown", ADVICE_FOR_AHEAD
+    if is_outdated(node):
+        advice = "it keeps its running tasks but gets no new ones: upgrade swarmlet there"
+        yield "Release", "too old", advice
 
 
 def node_state(node: Node, view: View) -> str:
@@ -142,7 +145,7 @@ def node_name(node: Node | None, fallback: NodeId) -> str:
     return node.facts.hostname or node.spec.name or node.id
 
 
-def _write_manager(
+def write_manager(
     node: Node, view: View, leader: NodeId, peers: Mapping[int, RaftPeer]
 ) -> tuple[dict[str, Any], str]:
     """Return Docker's ManagerStatus, and what is wrong with the manager, if anything is."""

@@ -1,0 +1,13 @@
+"""Whether the swarm is well: one list of conditions, for every program that shows or sends them.
+
+    site.py         the input and the output: what is known of the site, and a condition  (pure)
+    conditions.py   assess(site), the one function that decides, and most of its rules    (pure)
+    workloads.py    its rules for services and jobs                                       (pure)
+    routes.py       collects what is known, and serves the result
+
+What always holds
+    - A condition keeps its id for as long as it lasts, also when its severity, its text or the
+      leader changes.
+    - The states of nodes, services and volumes come from the code that `ls` uses, so both agree.
+    - Nothing is written, and a node answers also when it reaches no leader.
+"""

@@ -1,0 +1,315 @@
+"""The one function that says what is wrong with a site. Pure.
+
+docs/monitoring.md lists the kinds of conditions. They are public: alert rules name them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from swarmlet.api.backend import NO_NODE, LocalState
+from swarmlet.api.cluster.replicatedvolumes import describe_all
+from swarmlet.api.convert.node import node_faults, node_name, node_state, write_manager, write_node
+from swarmlet.api.convert.quorum import quorum_risk
+from swarmlet.api.monitoring.site import Condition, Severity, Site, duration
+from swarmlet.api.monitoring.workloads import workload_conditions
+from swarmlet.manager import certificates, encryption
+from swarmlet.manager.rootrotation import is_rotating
+from swarmlet.manager.view import View
+from swarmlet.model import BackupSchedule, Node, NodeId, Proxy, Role, Table, backups
+from swarmlet.model.proxies import INGRESS
+
+NOTE, WARNING, CRITICAL = Severity
+#: Seconds before its end from which a certificate that nothing will renew is reported.
+CERTIFICATE_SECONDS = 14 * 86_400.0
+#: The share of a replicated volume that is used when it is reported as nearly full.
+VOLUME_FULL_SHARE = 0.9
+#: For each of node_faults(): the kind, what to call it, and the command to run on that node.
+_NODE_FAULTS = {
+    "Clock": ("node-clock", "has a wrong clock", "timedatectl"),
+    "Disk": ("node-disk", "cannot write to its disk", "swarmlet system df"),
+    "Address": ("node-address", "has lost its address", "swarmlet info"),
+    "Ingress": ("node-ingress", "has no address on the ingress network", "swarmlet info"),
+    "Host": ("node-shutdown", "is shutting down", "swarmlet info"),
+    "Tasks": ("node-tasks", "runs tasks that the managers do not know", "swarmlet ps"),
+    "Release": ("node-version", "runs a release that is too old", "swarmlet version"),
+    "Error": ("node-error", "cannot be managed", "swarmlet info"),
+}
+
+
+def assess(site: Site) -> list[Condition]:
+    """Return the conditions of *site*, the worst first, and causes before their effects."""
+    found, view = list(_leader(site)), site.view
+    if view is None:
+        found += _members(site)
+    else:
+        found += _nodes(site, view)
+        found += _quorum(site, view)
+        found += _volumes(view)
+        found += sorted(workload_conditions(view, is_masked=site.is_masked), key=lambda c: c.id)
+        found += _proxies(site)
+        found += _certificates(view)
+        found += () if site.is_masked else _backups(site, view)
+        found += _networks(view)
+    found += _floating_ips(site)
+    return sorted(found, key=lambda condition: -condition.severity)
+
+
+def node_documents(site: Site, view: View) -> list[dict[str, Any]]:
+    return [
+        write_node(node, view, _leader_of(site), site.peers) for node in view.state.nodes.values()
+    ]
+
+
+def _leader_of(site: Site) -> NodeId:
+    return NO_NODE if site.no_leader else site.here.node_id
+
+
+def _leader(site: Site) -> Iterator[Condition]:
+    here = site.here
+    if here.state is LocalState.INACTIVE:
+        cause = "it has not created or joined one, or it has left"
+        yield Condition(
+            "no-swarm", "", WARNING, "this node is not in a swarm", cause, "swarmlet init"
+        )
+    elif here.state is LocalState.LOCKED:
+        summary, cause = f"manager {here.name} is locked", "it was restarted, and autolock is on"
+        yield Condition("manager-locked", here.name, CRITICAL, summary, cause, "swarmlet unlock")
+    elif site.no_leader:
+        summary = "the swarm has no leader" if site.view else "this node cannot reach a leader"
+        yield Condition("no-leader", "", CRITICAL, summary, site.no_leader, "swarmlet members")
+
+
+def _down(name: str, cause: str) -> Condition:
+    command = f"systemctl status swarmlet  # on {name}"
+    return Condition("node-down", name, WARNING, f"node {name} is down", cause, command)
+
+
+def _members(site: Site) -> Iterator[Condition]:
+    """Without the managers' state, gossip still tells which nodes are down."""
+    for name in sorted({member.name for member in site.members if member.state == "dead"}):
+        yield _down(name, "it does not answer this node")
+
+
+def node_names(view: View) -> dict[NodeId, str]:
+    """Return a name for each node that no other has: a reinstalled host joins under its old one."""
+    names: dict[str, NodeId] = {}
+    for node in sorted(view.state.nodes.values(), key=lambda node: (node.created_at, node.id)):
+        name = node_name(node, node.id)
+        names[node.id if name in names else name] = node.id
+    return {id_: name for name, id_ in sorted(names.items())}
+
+
+def _nodes(site: Site, view: View) -> Iterator[Condition]:
+    for id_, name in node_names(view).items():
+        node = view.state.nodes[id_]
+        state = node_state(node, view)
+        if state == "down":
+            silence = duration(view.now - node.state_since)
+            cause = (
+                "it does not answer this node"
+                if site.no_leader
+                else (
+                    f"it has not answered for {silence}; if it is gone for good, "
+                    f"run `swarmlet node rm {name}`"
+                )
+            )
+            yield _down(name, cause)
+        elif state == "ready":
+            # One condition of each kind: the first is the worse one.
+            found = reversed(list(_node(site, view, node, name)))
+            yield from reversed({condition.kind: condition for condition in found}.values())
+        else:
+            cause = "its daemon is restarting, or the leader is new; its tasks go on"
+            summary = f"node {name} is not connected to the leader"
+            yield Condition("node-down", name, WARNING, summary, cause, "swarmlet members")
+
+
+def _node(site: Site, view: View, node: Node, name: str) -> Iterator[Condition]:
+    def condition(
+        kind: str, what: str, cause: str, command: str, severity: Severity = WARNING
+    ) -> Condition:
+        return Condition(
+            kind, name, severity, f"node {name} {what}", cause, f"{command}  # on {name}"
+        )
+
+    for part, _, cause in node_faults(node, view):
+        kind, what, command = _NODE_FAULTS[part]
+        yield condition(kind, what, cause, command, CRITICAL if part == "Disk" else WARNING)
+    if node.role is Role.MANAGER:
+        manager, reason = write_manager(node, view, _leader_of(site), site.peers)
+        if manager["Reachability"] == "unreachable":
+            yield condition(
+                "manager-unreachable", "does not act as a manager", reason, "swarmlet info"
+            )
+    host = view.hosts.get(node.id)
+    if host is not None and (host.is_disk_low or host.is_log_short):
+        cause = "when the disk is full, the node gets no new tasks"
+        yield condition("node-disk", "is low on disk space", cause, "swarmlet system df")
+    if host is not None and host.is_memory_low:
+        cause = "when it runs out, the kernel kills processes"
+        yield condition("node-memory", "is low on memory", cause, "swarmlet stats --no-stream")
+    if (version := node.facts.engine_version) != (own := _own_version(site, view)) and own:
+        cause = f"it runs {version} and {site.here.name} runs {own}; upgrade the older one"
+        yield condition("node-version", "runs another version", cause, "swarmlet version")
+    is_needed = len(view.state.nodes) > 1 and any(n.encrypted for n in view.state.networks.values())
+    has_tried = view.now - node.created_at > encryption.NEW
+    if is_needed and has_tried and not (node.witness or encryption.can_encrypt(node)):
+        what = "cannot join encrypted networks"
+        yield condition("node-encryption", what, encryption.WHAT_TO_DO, "swarmlet doctor")
+
+
+def _own_version(site: Site, view: View) -> str:
+    own = view.state.nodes.get(site.here.node_id)
+    return own.facts.engine_version if own is not None else ""
+
+
+def _quorum(site: Site, view: View) -> Iterator[Condition]:
+    if not site.no_leader and (risk := quorum_risk(node_documents(site, view))):
+        problem, *advice = risk
+        yield Condition(
+            "quorum-at-risk",
+            "",
+            WARNING,
+            problem.removesuffix("."),
+            " ".join(advice),
+            "swarmlet node ls",
+        )
+
+
+def _volumes(view: View) -> Iterator[Condition]:
+    for volume in describe_all(view):
+        name, status = volume["Name"], volume["Status"]
+        health, used, size = status["Health"], status["Used"] or 0, status["Size"]
+        if health in ("degraded", "unavailable"):
+            severity = WARNING if health == "degraded" else CRITICAL
+            summary, command = f"volume {name} is {health}", f"swarmlet volume inspect {name}"
+            yield Condition(f"volume-{health}", name, severity, summary, status["Message"], command)
+        if used > VOLUME_FULL_SHARE * size:
+            summary, cause = f"volume {name} is nearly full", f"{used * 100 // size}% of it is used"
+            command = f"swarmlet volume update --size {2 * size >> 20}m {name}"
+            yield Condition("volume-full", name, WARNING, summary, cause, command)
+
+
+def _proxies(site: Site) -> Iterator[Condition]:
+    for name, nodes in site.proxies.items():
+        title, group = (
+            ("ingress", "ingress") if name == INGRESS else ("function gateway", "function")
+        )
+        failed = [f"{node['Name']}: {node['Error']}" for node in nodes if node["State"] == "failed"]
+        command = f"swarmlet {group} ls"
+        if not any(node["State"] in ("running", "starting") for node in nodes):
+            cause = failed[0] if failed else "no node that is to run it is up"
+            yield Condition(
+                "proxy-down", name, CRITICAL, f"the {title} runs on no node", cause, command
+            )
+        elif failed:
+            summary = f"the {title} has failed on {len(failed)} of {len(nodes)} nodes"
+            yield Condition("proxy-down", name, WARNING, summary, failed[0], command)
+
+
+def _certificates(view: View) -> Iterator[Condition]:
+    state = view.state
+    if state.cluster is not None and is_rotating(state.cluster):
+        summary = "the swarm's root certificate is being replaced"
+        yield Condition(
+            "ca-rotation",
+            "",
+            NOTE,
+            summary,
+            "some nodes still have the old one",
+            "swarmlet node ls",
+        )
+    proxy: Proxy | None = state.find(Table.PROXY, INGRESS)
+    if proxy is None:
+        return
+    errors = {
+        host: error for host, error, _ in certificates.describe(state, proxy, view.now) if error
+    }
+    ends = certificates.expiries(state)
+    for host in sorted({*errors, *ends}):
+        left = ends[host] - view.now if host in ends else None
+        cause = errors.get(host, "store a new one as a secret, or use `ingress enable --acme`")
+        if left is not None and left <= 0:
+            severity, what = CRITICAL, f"expired {duration(-left)} ago"
+        elif host in errors:
+            severity, what = WARNING, "cannot be ordered"
+        elif left is not None and left < CERTIFICATE_SECONDS and not proxy.issuers.has_any:
+            severity, what = WARNING, f"expires in {duration(left)}"
+        else:
+            continue
+        yield Condition(
+            "certificate",
+            host,
+            severity,
+            f"the certificate of {host} {what}",
+            cause,
+            "swarmlet ingress ls",
+        )
+
+
+def backup_schedule(view: View) -> BackupSchedule | None:
+    found: BackupSchedule | None = view.state.find(Table.BACKUP_SCHEDULE, backups.SCHEDULE_ID)
+    return found
+
+
+def _backups(site: Site, view: View) -> Iterator[Condition]:
+    schedule, command = backup_schedule(view), "swarmlet backup status"
+    if schedule is None:
+        if view.state.bindings or view.state.volumes:
+            summary, cause = "no backups are scheduled", "services keep data in volumes"
+            yield Condition(
+                "backup-none", "", NOTE, summary, cause, "swarmlet backup schedule --help"
+            )
+        return
+    last, age = schedule.last, duration(view.now - schedule.complete_at)
+    complete = (
+        f"the last complete one began {age} ago"
+        if schedule.complete_at
+        else "none was complete yet"
+    )
+    if last is not None and (last.outcome != backups.COMPLETE or last.message):
+        what = {backups.FAILED: "has failed", backups.PARTIAL: "was partial"}
+        summary = f"the last backup {what.get(last.outcome, 'had an error')}, and {complete}"
+        yield Condition("backup-failed", "", WARNING, summary, last.message, command)
+    if backups.runner_of(schedule, view.state.nodes, site.here.node_id) is None:
+        node = node_name(view.state.nodes.get(schedule.node), schedule.node)
+        summary = f"no backups are made, and {complete}"
+        cause = f"their directory is on {node}, which is down or no longer a manager"
+        yield Condition("backup-overdue", "", WARNING, summary, cause, command)
+    elif (late := -backups.seconds_until_due(schedule, view.now)) > schedule.every:
+        summary, cause = f"a backup is overdue, and {complete}", f"it was due {duration(late)} ago"
+        yield Condition("backup-overdue", "", WARNING, summary, cause, command)
+
+
+def _networks(view: View) -> Iterator[Condition]:
+    networks = view.state.networks.values()
+    plain = sorted(one.spec.name for one in networks if not (one.encrypted or one.spec.is_lan))
+    if plain and len(view.state.nodes) > 1 and view.state.cluster is not None:
+        names = ", ".join(plain[:5]) + (f" and {len(plain) - 5} more" if len(plain) > 5 else "")
+        cause, command = "the swarm's setting is off", "swarmlet update --encrypt-networks"
+        if view.state.cluster.spec.encrypt_networks:
+            cause, command = "they were created with `encrypted=false`", "swarmlet network ls"
+        yield Condition(
+            "networks-unencrypted",
+            "",
+            NOTE,
+            f"some networks are not encrypted: {names}",
+            cause,
+            command,
+        )
+
+
+def _floating_ips(site: Site) -> Iterator[Condition]:
+    for one in site.floating_ips:
+        if not one.holders:
+            summary = f"no node holds the floating IP {one.address}"
+            cause = (
+                "another machine answers at it"
+                if one.is_blocked
+                else "all nodes on its LAN are down or drained"
+            )
+            yield Condition(
+                "floating-ip", one.address, CRITICAL, summary, cause, "swarmlet floating-ip ls"
+            )

@@ -1,0 +1,128 @@
+"""GET /swarmlet/status: the verdict, the conditions, and a few lines about what is there.
+
+The leader answers if it can. Otherwise the asked node does, with what it knows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+import trio
+
+from swarmlet.api.backend import LocalState
+from swarmlet.api.cluster.nodes import raft_peers
+from swarmlet.api.cluster.proxies import states_on_nodes
+from swarmlet.api.convert.quorum import spare_managers
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.forwarding import forward
+from swarmlet.api.http.rights import Right
+from swarmlet.api.http.router import answer_as
+from swarmlet.api.monitoring.conditions import assess, backup_schedule, node_documents
+from swarmlet.api.monitoring.site import Site, verdict
+from swarmlet.docker.times import timestamp
+from swarmlet.http.exchange import Answer, ApiError, json_response
+from swarmlet.http.upstream import CALL_ROUND_TRIPS
+from swarmlet.manager.errors import Unavailable
+from swarmlet.manager.view import View
+from swarmlet.model import Table
+
+#: Seconds that the leader has to answer, besides the round trips. They cover an election.
+LEADER_SECONDS = 8.0
+
+
+async def status(call: Call) -> Answer:
+    node = call.node
+    if call.request.peer is not None:
+        return await answer_as(call, Right.READ, _from_leader)
+    reason = "no leader has answered in time"
+    if node.status.state is LocalState.ACTIVE and node.last_known is None:
+        with trio.move_on_after(LEADER_SECONDS + CALL_ROUND_TRIPS * node.round_trip(None)):
+            try:
+                if node.control is not None:
+                    return await _from_leader(call)
+                answer = await forward(call.request, node)
+                if getattr(answer, "status", 0) == 404:
+                    raise ApiError(501, "the leader runs an older release: upgrade it first")
+                if getattr(answer, "status", 0) != Unavailable.status:
+                    return answer
+            except Unavailable as exc:
+                reason = str(exc)
+    return json_response(write_status(site_without_leader(call, reason)))
+
+
+async def _from_leader(call: Call) -> Answer:
+    return json_response(write_status(await site_of_leader(call)))
+
+
+def _site_here(call: Call) -> Site:
+    here, gossip = call.node.status, call.node.gossip_state
+    if here.state in (LocalState.INACTIVE, LocalState.ERROR):
+        return Site(here=here)
+    return Site(here=here, members=gossip.members(), floating_ips=gossip.floating_ips())
+
+
+async def site_of_leader(call: Call) -> Site:
+    """Raises Unavailable unless this node leads."""
+    await call.control.hear_nodes(lambda: not call.view.awaits_nodes())
+    proxies: dict[str, Sequence[dict[str, str]]] = {}
+    for proxy in call.view.state.rows(Table.PROXY).values():
+        proxies[proxy.id] = await states_on_nodes(call, proxy)
+    return replace(
+        _site_here(call),
+        view=call.view,
+        is_masked=call.masked,
+        peers=raft_peers(call),
+        proxies=proxies,
+    )
+
+
+def site_without_leader(call: Call, reason: str) -> Site:
+    site = _site_here(call)
+    if (known := call.node.last_known) is None:
+        return replace(site, no_leader=site.here.error or reason)
+    view, reason = known
+    return replace(site, view=view, no_leader=reason, peers=raft_peers(replace(call, known=view)))
+
+
+def write_status(site: Site) -> dict[str, Any]:
+    conditions = assess(site)
+    return {
+        "Verdict": verdict(conditions),
+        "Conditions": [
+            {
+                "ID": one.id,
+                "Kind": one.kind,
+                "Subject": one.subject,
+                "Severity": one.severity.name.lower(),
+                "Summary": one.summary,
+                "Cause": one.cause,
+                "Command": one.command,
+            }
+            for one in conditions
+        ],
+        "Node": site.here.name,  # which has answered
+        "Source": "local" if site.no_leader else "worker" if site.is_masked else "leader",
+        "Overview": None if site.view is None else _overview(site, site.view),
+    }
+
+
+def _overview(site: Site, view: View) -> dict[str, Any]:
+    state, documents = view.state, node_documents(site, view)
+    schedule = None if site.is_masked else backup_schedule(view)
+    return {
+        "Nodes": len(documents),
+        "ReadyNodes": sum(node["Status"]["State"] == "ready" for node in documents),
+        "Managers": sum(node["Spec"]["Role"] == "manager" for node in documents),
+        "SpareManagers": max(0, spare_managers(documents)),
+        "Services": len(state.services),
+        "RunningTasks": sum(map(view.is_ready, state.tasks.values())),
+        "ReplicatedVolumes": sum(not volume.removed for volume in state.volumes.values()),
+        "LastBackup": timestamp(schedule.complete_at)
+        if schedule and schedule.complete_at
+        else None,
+    }
+
+
+ROUTES = (Route("GET", "/swarmlet/status", status, Right.BOTH),)

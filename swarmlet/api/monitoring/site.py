@@ -1,0 +1,57 @@
+"""What is known of a site at one moment, and the conditions that are found in it. Pure."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable, Mapping, Sequence
+
+from swarmlet.api.backend import FloatingIpState, LocalStatus, Member
+from swarmlet.api.raftstate import RaftPeer
+from swarmlet.docker.units import human_age
+from swarmlet.manager.view import View
+from swarmlet.util.records import dataclass
+
+
+class Severity(enum.IntEnum):
+    """The numbers are the exit codes of `swarmlet status`, and of Nagios' plugins."""
+
+    NOTE = 0  # a choice of the user, or something that passes by itself
+    WARNING = 1  # the site works, but somebody should act
+    CRITICAL = 2  # something does not work
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    kind: str  # such as "node-down"
+    subject: str  # the name of the node, service or volume; "" for the swarm as a whole
+    severity: Severity
+    summary: str
+    cause: str
+    command: str  # which helps, or tells more
+
+    @property
+    def id(self) -> str:
+        return f"{self.kind}/{self.subject}" if self.subject else self.kind
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Site:
+    here: LocalStatus
+    #: The leader's view, or without a leader a manager's own copy. None if this node has neither.
+    view: View | None = None
+    no_leader: str = ""  # why no leader has answered
+    is_masked: bool = False  # for a worker, which is not shown what tasks wrote, or the backups
+    peers: Mapping[int, RaftPeer] = frozendict()
+    members: Sequence[Member] = ()
+    floating_ips: Sequence[FloatingIpState] = ()
+    #: For the ingress and the function gateway, their states on the nodes (cluster/proxies.py).
+    proxies: Mapping[str, Sequence[Mapping[str, str]]] = frozendict()
+
+
+def verdict(conditions: Iterable[Condition]) -> str:
+    worst = max((condition.severity for condition in conditions), default=Severity.NOTE)
+    return "well" if worst is Severity.NOTE else worst.name.lower()
+
+
+def duration(seconds: float) -> str:
+    return human_age(seconds).lower()
