@@ -9,7 +9,7 @@ The life of a call
     cluster/      handlers: the swarm, nodes, services, tasks, secrets, configs
     containers/   handlers: containers here, and tasks' on other nodes
     host/         handlers: images, volumes, networks, the daemon and its disk
-    monitoring/   handlers: whether the swarm is well
+    monitoring/   handlers: whether the swarm is well, and metrics
     distribution/ the image registry that each node serves
     convert/      Docker's JSON to our records and back               (pure)
 

@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from swarmlet.build.builder import Builder
     from swarmlet.cluster.session import HostView
     from swarmlet.engine.engine import Engine
+    from swarmlet.engine.hostusage import UsageHistory
     from swarmlet.images.reference import Digest
     from swarmlet.images.store import ImageStore
     from swarmlet.manager.imagepins import Pinned
@@ -602,6 +603,9 @@ class LocalNode(Protocol):
         """What containers of this host, its tasks, or any spec of the cluster need: those of now
         and those that a roll-back would bring back."""
         ...
+
+    @property
+    def usage_history(self) -> UsageHistory: ...
 
     @property
     def gossip_state(self) -> GossipState: ...

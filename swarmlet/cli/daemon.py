@@ -47,6 +47,8 @@ DEFAULTS: Mapping[str, Any] = {
     "tlscacert": "",
     "tlscert": "",
     "tlskey": "",
+    "listen_metrics": "",
+    "metrics_token_file": "",
     "registry_port": 5000,
     "keep_images": "whole",
     "engine_version": "",
@@ -134,6 +136,7 @@ def check_settings(settings: Mapping[str, Any]) -> None:
     if ":" in text or not _is_subnet(text) or ipaddress.ip_network(text).num_addresses < 2:
         raise ValueError(f"gateway-subnet: {text!r} is not an IPv4 subnet such as 172.31.192.0/20")
     _check_api(settings)
+    _check_metrics(settings)
     for name in ("state_dir", "run_dir", "wasmtime"):
         if not settings[name].startswith("/") and (settings[name] or name != "wasmtime"):
             raise ValueError(f"{_key(name)}: {settings[name]!r} is not an absolute path")
@@ -188,15 +191,7 @@ def _check_api(settings: Mapping[str, Any]) -> None:
         if files:
             raise ValueError(f"{files[0]}: goes with listen_api")
         return
-    found = API_ADDRESS.fullmatch(where)
-    try:
-        if found is None or not 1 <= int(found["port"]) <= 65_535:
-            raise ValueError
-        address = ipaddress.ip_address(found["host"].strip("[]"))
-    except ValueError:
-        raise ValueError(
-            f"listen-api: {where!r} is not tcp://ADDRESS:PORT, such as tcp://0.0.0.0:2376"
-        ) from None
+    address = _address_in("listen-api", where, 2376)
     if files and len(files) < len(TLS_FILES):
         missing = next(name for name in TLS_FILES if name not in files)
         raise ValueError(f"{missing}: is missing; TLS needs {', '.join(TLS_FILES)}")
@@ -205,6 +200,29 @@ def _check_api(settings: Mapping[str, Any]) -> None:
             f"listen-api: anyone at {address} could be root on this host: give {TLS_FILES[0]}, "
             f"{TLS_FILES[1]} and {TLS_FILES[2]}, or listen at tcp://127.0.0.1:2375"
         )
+
+
+def _check_metrics(settings: Mapping[str, Any]) -> None:
+    where, token_file = settings["listen_metrics"], settings["metrics_token_file"]
+    if not where:
+        if token_file:
+            raise ValueError("metrics-token-file: goes with listen-metrics")
+        return
+    _address_in("listen-metrics", where, 9323)
+    if not token_file.startswith("/"):
+        raise ValueError("metrics-token-file: listen-metrics needs the absolute path of a token")
+
+
+def _address_in(key: str, where: str, usual: int) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    found = API_ADDRESS.fullmatch(where)
+    try:
+        if found is None or not 1 <= int(found["port"]) <= 65_535:
+            raise ValueError
+        return ipaddress.ip_address(found["host"].strip("[]"))
+    except ValueError:
+        raise ValueError(
+            f"{key}: {where!r} is not tcp://ADDRESS:PORT, such as tcp://0.0.0.0:{usual}"
+        ) from None
 
 
 def _read_file(path: Path, *, must_exist: bool) -> dict[str, Any]:
@@ -329,6 +347,18 @@ REGISTRIES, REMOTE = "Registry options", "Options for clients on other hosts"
     "--tlsverify",
     is_flag=True,
     help="Accepted for compatibility with Docker: over TLS clients always need a certificate.",
+    group=REMOTE,
+)
+@option(
+    "--listen-metrics",
+    metavar="tcp://ADDRESS:PORT",
+    help="Serve /metrics to Prometheus at this address. It needs --metrics-token-file.",
+    group=REMOTE,
+)
+@option(
+    "--metrics-token-file",
+    metavar="PATH",
+    help="File with the bearer token that Prometheus must send.",
     group=REMOTE,
 )
 @option(

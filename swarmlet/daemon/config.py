@@ -77,6 +77,8 @@ class Settings:
     tlscacert: str = ""
     tlscert: str = ""
     tlskey: str = ""
+    listen_metrics: str = ""  # tcp://ADDRESS:PORT
+    metrics_token_file: str = ""
     registry_port: int = 5000  # on 127.0.0.1; 0: none
     keep_images: str = "whole"  # or "unpacked", of those that other nodes have
     engine_version: str = ""  # for Docker's clients; "": the one that matches the API

@@ -30,6 +30,7 @@ from swarmlet.daemon.passwords import Passwords
 from swarmlet.daemon.registry import NodeRegistry
 from swarmlet.daemon.swarmnetworks import SwarmNetworks
 from swarmlet.engine.engine import Engine
+from swarmlet.engine.hostusage import UsageHistory
 from swarmlet.engine.networks.addressing import pools_of
 from swarmlet.engine.resolvconf import ResolvConfWatcher
 from swarmlet.engine.tasks import TaskController, TaskDetails
@@ -53,6 +54,7 @@ lazy from swarmlet.build.builder import Builder
 lazy from swarmlet.build.usage import FOLDER
 lazy from swarmlet.daemon.gossipstate import NodeGossipState
 lazy from swarmlet.daemon.membership import MembershipController
+lazy from swarmlet.daemon.metricsport import serve_metrics
 
 if TYPE_CHECKING:
     from swarmlet.api.backend import GossipState
@@ -138,6 +140,7 @@ class Daemon:
         )
         self.network.surroundings.read_reserved = SavedSettings(settings.run_dir).reserved_by_others
         self.events = EventBus(boundary)
+        self.usage_history = UsageHistory()
         self.images.arrivals.came = lambda name, digest: self.events.tell(
             "image", "pull", f"{name}@{digest}", {"name": name}
         )
@@ -216,6 +219,11 @@ class Daemon:
                 await work.start(self.registry.run)
                 if self.settings.listen_api:
                     await work.start(self._serve_tcp)
+                keep_up, settings = self.boundary.keep_up, self.settings
+                work.start_soon(keep_up, self.usage_history.run, str(settings.state_dir))
+                if settings.listen_metrics:
+                    where = settings.listen_metrics, settings.metrics_token_file
+                    work.start_soon(keep_up, serve_metrics, *where, self._respond)
                 self._has_started.set()
                 task_status.started()
                 await trio.sleep_forever()

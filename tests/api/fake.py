@@ -36,6 +36,7 @@ from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import NodeView
 from swarmlet.daemon.events import EventBus
 from swarmlet.engine.engine import Engine
+from swarmlet.engine.hostusage import UsageHistory
 from swarmlet.engine.spec import config_in
 from swarmlet.engine.tasks import TaskController, TaskDetails
 from swarmlet.http.exchange import ApiError, Peer
@@ -274,6 +275,7 @@ class FakeNode:
         self.gossip_state, self.recovery = fake.gossip_state, fake.recovery
         self.sharing = FakeSharing()
         self.proxies = NoProxies()
+        self.usage_history = UsageHistory()
         self.run_on(FakeSupervisor(self._folder / "logs"))
 
     def run_on(self, supervisor: Any) -> None:

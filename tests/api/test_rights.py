@@ -218,6 +218,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
             "grpc",
             "images",
             "info",
+            "metrics",
             "networks",
             "plugins",
             "session",

@@ -25,6 +25,7 @@ NOTE, WARNING, CRITICAL = Severity
 CERTIFICATE_SECONDS = 14 * 86_400.0
 #: The share of a replicated volume that is used when it is reported as nearly full.
 VOLUME_FULL_SHARE = 0.9
+_NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.
 _NODE_FAULTS = {
     "Clock": ("node-clock", "has a wrong clock", "timedatectl"),
@@ -86,10 +87,16 @@ def _down(name: str, cause: str) -> Condition:
     return Condition("node-down", name, WARNING, f"node {name} is down", cause, command)
 
 
+def _why_down(view: View, node: Node, name: str) -> str:
+    since = duration(view.now - node.state_since)
+    demote = "demote it and " if node.spec.role is Role.MANAGER else ""
+    return f"it was lost {since} ago; if that is for good, {demote}run `swarmlet node rm {name}`"
+
+
 def _members(site: Site) -> Iterator[Condition]:
     """Without the managers' state, gossip still tells which nodes are down."""
     for name in sorted({member.name for member in site.members if member.state == "dead"}):
-        yield _down(name, "it does not answer this node")
+        yield _down(name, _NO_ANSWER)
 
 
 def node_names(view: View) -> dict[NodeId, str]:
@@ -106,16 +113,7 @@ def _nodes(site: Site, view: View) -> Iterator[Condition]:
         node = view.state.nodes[id_]
         state = node_state(node, view)
         if state == "down":
-            silence = duration(view.now - node.state_since)
-            cause = (
-                "it does not answer this node"
-                if site.no_leader
-                else (
-                    f"it has not answered for {silence}; if it is gone for good, "
-                    f"run `swarmlet node rm {name}`"
-                )
-            )
-            yield _down(name, cause)
+            yield _down(name, _NO_ANSWER if site.no_leader else _why_down(view, node, name))
         elif state == "ready":
             # One condition of each kind: the first is the worse one.
             found = reversed(list(_node(site, view, node, name)))

@@ -1,11 +1,14 @@
-"""GET /swarmlet/status: the verdict, the conditions, and a few lines about what is there.
+"""Collects what is known of the site and of this node, and serves it.
 
-The leader answers if it can. Otherwise the asked node does, with what it knows.
+GET /swarmlet/status    the verdict and the conditions: the leader's, or else what this node knows
+GET /metrics            this node's figures for Prometheus, and on the leader also the swarm's
+GET /swarmlet/usage     what this host has used in the last 24 hours, a value a minute
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -14,19 +17,24 @@ import trio
 from swarmlet.api.backend import LocalState
 from swarmlet.api.cluster.nodes import raft_peers
 from swarmlet.api.cluster.proxies import states_on_nodes
+from swarmlet.api.containers.lookup import containers_in_turns
 from swarmlet.api.convert.quorum import spare_managers
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.forwarding import forward
 from swarmlet.api.http.rights import Right
 from swarmlet.api.http.router import answer_as
+from swarmlet.api.monitoring import metrics
 from swarmlet.api.monitoring.conditions import assess, backup_schedule, node_documents
 from swarmlet.api.monitoring.site import Site, verdict
 from swarmlet.docker.times import timestamp
-from swarmlet.http.exchange import Answer, ApiError, json_response
+from swarmlet.engine.hostusage import read_usage
+from swarmlet.engine.taskids import LABEL_PREFIX, TASK_NAME, sidecar_of
+from swarmlet.http.exchange import Answer, ApiError, Response, json_response
 from swarmlet.http.upstream import CALL_ROUND_TRIPS
 from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.view import View
 from swarmlet.model import Table
+from swarmlet.util.numerals import is_number
 
 #: Seconds that the leader has to answer, besides the round trips. They cover an election.
 LEADER_SECONDS = 8.0
@@ -125,4 +133,42 @@ def _overview(site: Site, view: View) -> dict[str, Any]:
     }
 
 
-ROUTES = (Route("GET", "/swarmlet/status", status, Right.BOTH),)
+async def scrape(call: Call) -> Answer:
+    """Only the leader tells of the swarm, so that a sum over all nodes counts nothing twice."""
+    node, here, found = call.node, call.node.status, metrics.Metrics()
+    role = str(here.role) if here.in_swarm else "none"
+    found.add("info", 1, node=here.name, role=role, version=here.version, swarm=here.cluster_id)
+    metrics.add_host(found, await trio.to_thread.run_sync(read_usage, here.state_dir))
+    await _add_tasks(call, found)
+    metrics.add_gossip(found, node.gossip_state.counters())
+    with suppress(Unavailable):  # this node is not a manager
+        metrics.add_raft(found, node.recovery.state())
+    if node.control is not None:
+        with suppress(Unavailable):  # it has just handed over
+            metrics.add_site(found, await site_of_leader(call))
+    elif here.state is not LocalState.ACTIVE or node.last_known is not None:
+        metrics.add_site(found, site_without_leader(call, "no manager has answered"))
+    return Response(200, found.text(), (("Content-Type", metrics.CONTENT_TYPE),))
+
+
+async def _add_tasks(call: Call, found: metrics.Metrics) -> None:
+    running = [one for one in await containers_in_turns(call.node, stopped=False) if one.runs]
+    labels = {one.id: one.state.spec.annotations for one in running if one.state}
+    tasks = [id_ for id_ in labels if TASK_NAME in labels[id_]]
+    for stats in await call.node.supervisor.stats(tasks) if tasks else ():
+        service = labels[stats.id].get(f"{LABEL_PREFIX}service.name", "")
+        # The name is SERVICE.SLOT.ID, and a global service has the node's id for its slot.
+        slot = labels[stats.id][TASK_NAME].removeprefix(f"{service}.").partition(".")[0]
+        slot, is_sidecar = slot if is_number(slot) else "", bool(sidecar_of(stats.id))
+        metrics.add_container(found, stats, service=service, slot=slot, is_sidecar=is_sidecar)
+
+
+async def usage(call: Call) -> Answer:
+    return json_response(call.node.usage_history.series())
+
+
+ROUTES = (
+    Route("GET", "/swarmlet/status", status, Right.BOTH),
+    Route("GET", "/metrics", scrape, Right.NODE),
+    Route("GET", "/swarmlet/usage", usage, Right.NODE),
+)
