@@ -48,7 +48,7 @@ class Reserve:
         self._segment_bytes = segment_bytes
         self._lock = threading.Lock()
         self._files: list[Path] = []
-        #: By Trio's clock; None while the reserve is whole.
+        #: By Trio's clock; None while the reserve is whole and snapshots find room.
         self.short_since: float | None = None
         for path in directory.glob(f"{PREFIX}*"):
             found = path.stat()
@@ -100,14 +100,18 @@ class Reserve:
                 snapshot_index = applier.snapshot_index
                 await offload(self.shrink, wanted + SURPLUS_MAX)
             is_whole = len(self._files) >= wanted or await offload(self.grow, wanted)
-            self._note(is_whole)
-            if is_whole and not applier.lacks_room:
+            # A snapshot that found no room counts too: what follows takes long, and the log could
+            # use up the reserve meanwhile.
+            has_room = is_whole and not applier.lacks_room
+            self._note(has_room)
+            if has_room:
                 tried_at = -math.inf
                 await trio.sleep(BUSY_LOOK)
                 if not applier.lacks_room:
                     await applier.wait_applied(applied + 1)
-            elif (
-                applier.turnover - tried_at >= PROGRESS_BYTES and trio.current_time() >= rest_until
+            elif trio.current_time() >= rest_until and (
+                is_whole  # then it has the room that the snapshot lacked
+                or applier.turnover - tried_at >= PROGRESS_BYTES
             ):
                 tried_at, began = applier.turnover, trio.current_time()
                 await offload(self.shrink, FOR_THE_LOG)
@@ -116,11 +120,11 @@ class Reserve:
             else:
                 await trio.sleep(SHORT_LOOK)
 
-    def _note(self, is_whole: bool) -> None:
-        if is_whole and self.short_since is not None:
+    def _note(self, has_room: bool) -> None:
+        if has_room and self.short_since is not None:
             logger.info("disk has room for the log again")
             self.short_since = None
-        elif not is_whole and self.short_since is None:
+        elif not has_room and self.short_since is None:
             logger.warning("disk is nearly full: the log uses its reserve")
             self.short_since = trio.current_time()
 
