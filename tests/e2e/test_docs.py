@@ -72,7 +72,7 @@ async def test_the_guides_and_the_table_of_the_state_directory(tmp_path: Path) -
         table = (DOCS / "settings.md").read_text().partition("| In `state-dir` |")[2]
         cells = (row[1:].partition("|")[0] for row in table.partition("\n\n")[0].splitlines())
         told = {name for cell in cells for name in re.findall(r"`([\w.-]+)`", cell)}
-        made_when_needed = {"machines", "modules", "detour", "port-holders"}
+        made_when_needed = {"machines", "modules", "detour", "port-holders", "replicated"}
         await eventually(  # a file that is being replaced has another one beside it
             lambda: {path.name.removesuffix("-wal") for path in s.first.state_dir.iterdir()},
             until=lambda found: told - made_when_needed <= found <= told,
