@@ -67,7 +67,7 @@ class ReadyPorts:
         """What was waited for in vain, in words for the user; "" if nothing."""
         if ports := sorted(self.published.difference(listening).intersection(on_loopback)):
             numbers = ", ".join(map(str, ports))
-            return f"it listens on port {numbers} only at 127.0.0.1: make it listen on 0.0.0.0"
+            return f"it listens on port {numbers} only on loopback: make it listen on 0.0.0.0"
         if ports := sorted(self.published.difference(listening)):
             return f"nothing listens on port {', '.join(map(str, ports))}"
         if ports := sorted(self.published.intersection(ipv6_only)):

@@ -73,7 +73,7 @@ def container(monkeypatch: pytest.MonkeyPatch) -> Iterator[Container]:
             "nothing listens over IPv4 on port 80",
         ),
         (True, "::", 1, OPENS_AT + 1, "started"),
-        (True, "::1", math.inf, TIMEOUT, "nothing listens on port 80"),
+        (True, "::1", math.inf, TIMEOUT, "only on loopback: make it listen on 0.0.0.0"),
         (False, "::", math.inf, TIMEOUT, "nothing listens on port 80"),
     ],
 )

@@ -75,4 +75,4 @@ def test_a_routed_port_is_waited_for_and_one_on_loopback_is_named() -> None:
     ports = ready_ports_of([], ["80/tcp"], routed=frozenset({8080}))
     assert not ports.are_open({80}, 1.0)
     assert ports.are_open({8080}, 0.0)
-    assert "port 8080 only at 127.0.0.1" in ports.missed(set(), on_loopback={8080, 9000})
+    assert "port 8080 only on loopback" in ports.missed(set(), on_loopback={8080, 9000})
