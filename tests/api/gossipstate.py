@@ -46,6 +46,11 @@ class FakeGossipState:
             "Members": {"alive": 2, "suspect": 1},
             "Health": 0,
             "PacketsSent": 7,
+            "PacketsReceived": 6,
+            "BytesSent": 700,
+            "BytesReceived": 600,
+            "Refutations": 0,
+            "Rejected": {"seal": 1},
             "Conflicts": [],
         }
 

@@ -38,6 +38,7 @@ ENTRIES = {
     "--network": ("shop", "shop"),
     "--placement-pref": ("spread=node.labels.zone", "spread=node.labels.zone"),
     "--publish": ("80-81:90-91/udp", "90-91/udp"),
+    "--route": ("shop.example.com:80", "shop.example.com"),
     "--secret": ("token", "{token}"),
     "--sysctl": ("net.core.somaxconn=9", "net.core.somaxconn"),
     "--ulimit": ("nofile=10:20", "nofile"),
@@ -76,7 +77,8 @@ def test_every_list_loses_what_is_named_and_says_when_that_is_not_there(shell: S
     say(shell, "config create look file")
     say(shell, "network create -d overlay shop")
     spec = create(shell, " ".join(f"{one.flag} {ENTRIES[one.flag][0]}" for one in LISTED))
-    assert [one.flag for one in LISTED if not find(spec, one.path)] == []
+    assert [one.flag for one in LISTED if not find(spec, one.path)] == ["--route"]
+    assert "shop.example.com" in spec["Labels"]["swarmlet.routes"]  # routes are stored as a label
     removal = " ".join(f"{flag}-rm {key}" for flag, (_, key) in ENTRIES.items()).format(token=token)
     spec = update(shell, removal)
     assert [one.flag for one in LISTED if find(spec, one.path)] == []

@@ -21,6 +21,7 @@ from h2.connection import H2Connection
 from swarmlet.addons.proxy import exchange, http2
 from swarmlet.addons.proxy.server import open_listener
 from tests.addons.ingress.pairs import pair
+from tests.addons.ingress.test_certificates import secrets
 from tests.addons.proxy.sites import KEPT, OK, PATH, keeping, request, saying, serving, silent
 from tests.lab.waiting import eventually
 from tests.seeds import run_seed
@@ -40,7 +41,7 @@ async def test_large_bodies_go_both_ways_with_tls(version: str, tmp_path: Path) 
             await stream.send_all(piece)
 
     async with serving("ingress", echo) as site:
-        site.proxy.handshakes.take([("shop", b"".join(pair("shop.example.com")))])
+        site.proxy.handshakes.take(secrets([("shop", b"".join(pair("shop.example.com")))]))
         port = site.server.serve(open_listener("127.0.0.1", 0), site.proxy.handshakes.context)
         words = [
             "curl",
