@@ -251,7 +251,7 @@ class HostNetwork:
         if (fault := self._encryption.fault) == BEGINS:
             held = {one.port for one in self.surroundings.present if one.protocol is Protocol.UDP}
             has_tunnel = any(n.encrypted for n in self.assignment.all(Kind.NETWORK, NetworkView))
-            if not can_encrypt():
+            if not (self._encryption.public_keys or can_encrypt()):
                 fault = MISSING
             elif (taken := held.intersection(ports)) and not has_tunnel:
                 fault = f"UDP port {min(taken)} is in use by another program"

@@ -22,7 +22,7 @@ from pathlib import Path
 import trio
 
 from swarmlet.engine.volumes import diskhelper
-from swarmlet.engine.volumes.replicated import FOLDER, search_path
+from swarmlet.engine.volumes.replicated import FOLDER, PATH
 from swarmlet.files.memfd import memory_file
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.mounttable import Line, mounts_around, read_mountinfo
@@ -145,7 +145,7 @@ class Disk:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
-            env={"PATH": search_path(), "LANG": "C.UTF-8"},
+            env={"PATH": PATH, "LANG": "C.UTF-8"},
             start_new_session=True,
         )
         assert process.stdin is not None

@@ -20,6 +20,7 @@ from swarmlet.util.waiting import Notifier
 FOLDER = "replicated"
 REQUIREMENTS = FUSE, LOOP, E2FSPROGS = "FUSE", "loop devices", "e2fsprogs"
 PROGRAMS = ("mke2fs", "e2fsck", "resize2fs")
+#: Not the daemon's own, which may lead to a file server: the event loop looks for the programs.
 PATH = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin"
 #: A size is reported with so many significant bits, so that few changes are news.
 SIZE_BITS = 6
@@ -32,13 +33,9 @@ def missing_requirements() -> dict[str, str]:
         missing[FUSE] = "modprobe fuse"
     if not os.path.exists("/dev/loop-control"):
         missing[LOOP] = "modprobe loop"
-    if not all(shutil.which(program, path=search_path()) for program in PROGRAMS):
+    if not all(shutil.which(program, path=PATH) for program in PROGRAMS):
         missing[E2FSPROGS] = "apt install e2fsprogs"
     return missing
-
-
-def search_path() -> str:
-    return f"{os.environ.get('PATH') or PATH}:{PATH}"
 
 
 def rounded(size: int) -> int:
