@@ -112,8 +112,8 @@ def test_a_level_reads_only_its_own_files_and_loses_no_test_by_it(tmp_path: Path
 @pytest.mark.parametrize(
     ("file", "marks", "turns"),
     [
-        ("e2e/test_jobs.py", {"level5"}, 3),
-        ("e2e/test_jobs.py", {"level5", "costly"}, 2),
+        ("e2e/test_jobs.py", {"level5"}, 2),
+        ("e2e/test_jobs.py", {"level5", "costly"}, 1),
         ("e2e/test_jobs.py", set(), 6),
         ("e2e/test_upgrade.py", {"level5"}, 6),
         ("clients/test_clients.py", {"level5"}, 6),

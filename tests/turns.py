@@ -20,6 +20,7 @@ EVERY_RUN = (
     "test_docs.py",
     "test_faults.py",
     "test_releases.py",
+    "test_replicated_faults.py",
     "test_upgrade.py",
 )
 
@@ -27,9 +28,9 @@ EVERY_RUN = (
 def seeds_a_turn(item: pytest.Item) -> int:
     """*item* runs with one seed of so many."""
     if item.get_closest_marker("costly"):
-        return 3
+        return 6
     takes_turns = item.nodeid.startswith(DIRECTORIES) and item.path.name not in EVERY_RUN
-    return 2 if takes_turns and item.get_closest_marker("level5") else 1
+    return 3 if takes_turns and item.get_closest_marker("level5") else 1
 
 
 def out_of_turn(items: Iterable[pytest.Item], seed: int) -> list[pytest.Item]:
