@@ -28,7 +28,7 @@ from swarmlet.cli.output import (
 from swarmlet.util.texts import shortened
 lazy from swarmlet.cli.logstream import print_log
 lazy from swarmlet.cli.service_logs import show_logs
-lazy from swarmlet.cli.tasks import service_named
+lazy from swarmlet.cli.tasks import service_like_an_id, service_named
 lazy from swarmlet.client.sync import Refused
 
 TYPE_CHECKING = False
@@ -172,11 +172,13 @@ def logs(
     """
     asked: dict[str, Any] = {"follow": follow, "tail": tail, "timestamps": timestamps, "part": part}
     asked |= {"since": since, "until": until}
-    try:
-        config = app.client.get(f"/containers/{container}/json")["Config"]
-    except Refused as exc:
-        if exc.status != 404 or (service := service_named(app, container)) is None:
-            raise
+    if (service := service_like_an_id(app, container)) is None:
+        try:
+            config = app.client.get(f"/containers/{container}/json")["Config"]
+        except Refused as exc:
+            if exc.status != 404 or (service := service_named(app, container)) is None:
+                raise
+    if service is not None:
         template = service["Spec"]["TaskTemplate"]
         show_logs(app, f"/services/{service['ID']}/logs", template, **asked)
         return

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from swarmlet.cli.app import App, Failure
 from swarmlet.client.sync import Refused
+from swarmlet.util.numerals import SHORT_ID
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -57,11 +58,12 @@ def in_task_of[T](app: App, name: str, act: Callable[[str], T]) -> T:
 
     Raises Failure if it has several, ClientError.
     """
-    try:
-        return act(name)
-    except Refused as exc:
-        if exc.status != 404 or (service := service_named(app, name)) is None:
-            raise
+    if (service := service_like_an_id(app, name)) is None:
+        try:
+            return act(name)
+        except Refused as exc:
+            if exc.status != 404 or (service := service_named(app, name)) is None:
+                raise
     names = _tasks_of(app, service)
     if not names:
         raise Failure(f"no task of service {name} runs now: see `swarmlet service ps {name}`")
@@ -69,6 +71,23 @@ def in_task_of[T](app: App, name: str, act: Callable[[str], T]) -> T:
         some = ", ".join(names[:NAMED_MAX])
         raise Failure(f"{name} is a service with {len(names)} running tasks: name one, as {some}")
     return act(names[0])
+
+
+def service_like_an_id(app: App, name: str) -> Mapping[str, Any] | None:
+    """Return the service *name*, if the daemon could take that for the beginning of an ID.
+
+    `db` is such a name: one container in 256 has an ID that begins with it.
+    """
+    if len(name) >= SHORT_ID or name.strip("0123456789abcdef"):
+        return None
+    try:
+        if app.client.get(f"/containers/{name}/json")["Name"] == f"/{name}":
+            return None
+    except Refused as exc:
+        if exc.status == 404:
+            return None
+    service = service_named(app, name)
+    return service if service is not None and service["Spec"]["Name"] == name else None
 
 
 def service_named(app: App, name: str) -> Mapping[str, Any] | None:

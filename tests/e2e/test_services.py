@@ -203,6 +203,22 @@ async def test_that_a_task_failed_is_seen_from_every_node_and_what_it_said_by_ma
             assert ("the disk is on fire" in said.stdout + said.stderr) is is_manager, said
 
 
+async def test_the_name_of_a_service_wins_over_the_beginning_of_an_id() -> None:
+    async with swarm(1, 0) as s:
+
+        async def out(*words):
+            return (await s.first.run("swarmlet", *words)).stdout.strip()
+
+        program = "busybox", "sh", "-c", "echo $WHO; exec sleep 999"
+        id_ = await out("run", "-d", "-e", "WHO=container", *program)
+        name = id_[:3]
+        assert await out("exec", name, "sh", "-c", "echo $WHO") == "container"
+        await out("service", "create", "--name", name, "-e", "WHO=service", *program)
+        assert await out("exec", name, "sh", "-c", "echo $WHO") == "service"
+        assert (await out("logs", name)).endswith("service")
+        assert await out("exec", id_[:12], "sh", "-c", "echo $WHO") == "container"
+
+
 async def test_a_command_that_the_image_lacks_is_named() -> None:
     async with shared_swarm() as s:
         words = ["swarmlet", "service", "create", "-d", "--no-resolve-image", "--name", "bad"]
