@@ -9,7 +9,6 @@ their names, and take no memory of the process until they are read.
 from __future__ import annotations
 
 import ctypes
-import gc
 import marshal
 import mmap
 import os
@@ -23,6 +22,8 @@ from importlib.machinery import FileFinder, ModuleSpec
 from importlib.util import MAGIC_NUMBER, find_spec
 from types import CodeType, ModuleType
 from typing import NamedTuple, Protocol
+
+from swarmlet.daemon.loader import trimmed
 
 #: Where late modules are, and what there belongs to other programs.
 PACKAGES = ("raft", "overlay", "swarmlet")
@@ -85,16 +86,8 @@ class LateModules(MetaPathFinder, Loader):
         """Let the import system make the module."""
 
     def exec_module(self, module: ModuleType) -> None:
-        # What a module brings stays: to look for garbage in it, at once and twice more as it ages,
-        # took a tenth of a first join.
-        collects = gc.isenabled()
-        gc.disable()
-        try:
+        with trimmed(module):
             exec(self._kept.pop(module.__name__).code.read(), module.__dict__)
-        finally:
-            if collects:
-                gc.freeze()
-                gc.enable()
 
 
 def _find(spec: ModuleSpec) -> Iterator[tuple[str, _Kept]]:

@@ -31,15 +31,9 @@ GIVE_BACK = 60.0
 
 
 def look_at_what_is_new() -> None:
-    """Leave out what is there now, and from now on what each whole look has found in use.
-
-    __main__.py has put off all looks until then: they would find modules, which stay.
-    """
-    gc.collect()
-    gc.freeze()
+    """From now on, leave out what each full collection has found in use."""
     young, middle, _ = gc.get_threshold()
     gc.set_threshold(young, middle, BETWEEN_WHOLE_LOOKS)
-    gc.enable()
     gc.callbacks.append(_leave_out)
 
 

@@ -61,3 +61,28 @@ def test_a_manager_loads_nothing_for_certificates_before_an_issuer_is_enabled() 
     loaded = loaded_by("swarmlet.daemon.manager, swarmlet.api.cluster.routes")
     ours = "daemon.certifier", "manager.certificates", "model.servercertificates", "identity.siteca"
     assert loaded.isdisjoint({"acme", "requests", *(f"swarmlet.{name}" for name in ours)})
+
+
+TRIMMED = """
+import gc, sys, typing
+import swarmlet.daemon.__main__
+from swarmlet.daemon.latemodules import keep_late_modules
+keep_late_modules()
+import swarmlet.daemon.manager, trio
+from swarmlet.daemon.daemon import Daemon, lasting_listener
+from swarmlet.manager.kinds import Put, listed
+for function in (
+    Daemon.run, Daemon.node.fget, lasting_listener.__wrapped__, listed, trio.sleep_until
+):
+    assert not function.__annotations__, function
+assert typing.get_type_hints(Put)["now"] is float
+assert gc.isenabled()
+unused = {name for names in swarmlet.daemon.loader.UNUSED.values() for name in names}
+assert swarmlet.daemon.loader.UNUSED.keys() <= sys.modules.keys()
+assert unused.isdisjoint(sys.modules)
+assert trio.DTLSEndpoint.__name__ == "DTLSEndpoint"
+"""
+
+
+def test_the_daemon_keeps_annotations_of_classes_only_and_skips_unused_modules() -> None:
+    subprocess.run([sys.executable, "-c", TRIMMED], timeout=60, check=True)
