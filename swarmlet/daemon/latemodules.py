@@ -23,7 +23,7 @@ from importlib.util import MAGIC_NUMBER, find_spec
 from types import CodeType, ModuleType
 from typing import NamedTuple, Protocol
 
-from swarmlet.daemon.loader import trimmed
+from swarmlet.daemon.loader import trim
 
 #: Where late modules are, and what there belongs to other programs.
 PACKAGES = ("raft", "overlay", "swarmlet")
@@ -86,8 +86,8 @@ class LateModules(MetaPathFinder, Loader):
         """Let the import system make the module."""
 
     def exec_module(self, module: ModuleType) -> None:
-        with trimmed(module):
-            exec(self._kept.pop(module.__name__).code.read(), module.__dict__)
+        exec(self._kept.pop(module.__name__).code.read(), module.__dict__)
+        trim(module)
 
 
 def _find(spec: ModuleSpec) -> Iterator[tuple[str, _Kept]]:

@@ -12,8 +12,7 @@ from __future__ import annotations
 
 import gc
 import sys
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from importlib import machinery
 from types import FunctionType, ModuleType
 from typing import Any
@@ -42,25 +41,19 @@ class TrimmingLoader(machinery.SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         if module.__name__ in UNUSED:
             vars(module)["__lazy_modules__"] = UNUSED[module.__name__]
-        with trimmed(module):
-            super().exec_module(module)
+        super().exec_module(module)
+        trim(module)
 
 
-@contextmanager
-def trimmed(module: ModuleType) -> Iterator[None]:
-    """Wrap the execution of *module*."""
-    # What a module defines stays, so the garbage collector looks at it once and never again.
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-        module.__doc__ = None
-        _drop_annotations(list(vars(module).values()), module.__name__)
-        gc.collect(0)  # a dataclass with slots replaces the class that it was made from
-        gc.freeze()
-    finally:
-        if was_enabled:
-            gc.enable()
+def trim(module: ModuleType) -> None:
+    """Call it when *module* has been executed."""
+    module.__doc__ = None
+    _drop_annotations(list(vars(module).values()), module.__name__)
+    # A dataclass with slots leaves the class behind that it was made from. The collector is off
+    # while a thread has descriptors of its own (overlay/fdthread.py), and this may be that thread.
+    if gc.isenabled():
+        gc.collect(1)
+        gc.freeze()  # the rest stays, so no later collection needs to look at it
 
 
 def _drop_annotations(values: Iterable[Any], module: str) -> None:
@@ -68,7 +61,6 @@ def _drop_annotations(values: Iterable[Any], module: str) -> None:
         kind = type(value)
         if kind is FunctionType:
             value.__annotate__ = None
-            # Asking for `__dict__` would give each function an empty one.
             if (wrapped := getattr(value, "__wrapped__", None)) is not None:
                 _drop_annotations([wrapped], module)
         elif kind is property:

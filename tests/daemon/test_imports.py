@@ -76,7 +76,10 @@ for function in (
 ):
     assert not function.__annotations__, function
 assert typing.get_type_hints(Put)["now"] is float
-assert gc.isenabled()
+gc.disable()  # as in a thread with descriptors of its own, where no collection may run
+collections = gc.get_stats()
+import swarmlet.images.registry
+assert gc.get_stats() == collections
 unused = {name for names in swarmlet.daemon.loader.UNUSED.values() for name in names}
 assert swarmlet.daemon.loader.UNUSED.keys() <= sys.modules.keys()
 assert unused.isdisjoint(sys.modules)

@@ -25,7 +25,6 @@ for name in late:
     importlib.import_module(name)
 assert gc.isenabled()
 assert gc.get_freeze_count() > len(late)
-assert not sys.modules["swarmlet.late"].looks_for_garbage
 print(*late)
 """
 
@@ -36,8 +35,6 @@ def test_late_modules_are_there_when_the_files_are_gone(is_compiled: bool, tmp_p
     ignore = shutil.ignore_patterns("*.pyc.*" if is_compiled else "__pycache__")
     for package in ("swarmlet", "raft", "overlay"):
         shutil.copytree(ROOT / package, tmp_path / package, ignore=ignore)
-    late = "import gc\n\nlooks_for_garbage = gc.isenabled()\n"
-    (tmp_path / "swarmlet" / "late.py").write_text(late)
     if is_compiled:
         compileall.compile_dir(tmp_path, quiet=1)
     run = subprocess.run(
