@@ -145,15 +145,15 @@ class Body:
         self.receive = receive  #: the next chunk; b"" at the end, again and again
         self._stream = stream
 
+    async def wait_left(self) -> None:
+        """Return when the client has left, and what it had sent has had time to be read."""
+        await wait_hung_up(self._stream)
+        await trio.sleep(LEFT_SECONDS)
+
     async def unless_left(self, work: Callable[[], Awaitable[Response]]) -> Response:
         """Do *work*, which may hang without reading on. It is cancelled if the client leaves."""
-
-        async def watch() -> None:
-            await wait_hung_up(self._stream)
-            await trio.sleep(LEFT_SECONDS)
-
         try:
-            return await run_until(work, watch)
+            return await run_until(work, self.wait_left)
         except Stopped:
             return error_response(400, "the client has left")
 

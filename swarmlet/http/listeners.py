@@ -62,6 +62,8 @@ PLAIN_HTTP = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"Clients need TLS and a certificate here, as with docker --tlsverify.\n"
 )
+#: The first byte of a client that speaks TLS (RFC 8446, 5.1).
+TLS_HANDSHAKE = b"\x16"
 #: From the connection to the end of the TLS handshake.
 HANDSHAKE_SECONDS = 10.0
 #: The value of SO_PEERCRED (unix(7)): pid, uid, gid.
@@ -129,11 +131,15 @@ async def serve_http(
     context: ssl.SSLContext | None = None,
     *,
     may_pause: bool = False,
+    without_tls: Respond | None = None,
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve whoever connects, until cancelled; started() returns the port. Raises OSError."""
+    """Serve whoever connects, until cancelled; started() returns the port. Raises OSError.
+
+    The *host* "" means all addresses. *without_tls* answers the clients that speak plain HTTP.
+    """
     clients = Clients()
-    listeners = await trio.open_tcp_listeners(port, host=host)
+    listeners = await trio.open_tcp_listeners(port, host=host or None)
 
     async def serve(stream: trio.SocketStream) -> None:
         user = stream.socket.getpeername()[0]
@@ -143,7 +149,9 @@ async def serve_http(
         async def answer(request: Request) -> Answer:
             return await respond(replace(request, address=user))
 
-        await _serve_client(clients, user, secured, answer, may_pause=may_pause)
+        await _serve_client(
+            clients, user, secured, answer, may_pause=may_pause, without_tls=without_tls
+        )
 
     async with trio.open_nursery() as nursery:
         for listener in listeners:
@@ -217,6 +225,7 @@ async def _serve_client(
     *,
     has_tunnels: bool = False,
     may_pause: bool = False,
+    without_tls: Respond | None = None,
 ) -> None:
     """Serve one connection of *user*, as long as it does not have to make room."""
     scope = trio.CancelScope()
@@ -226,6 +235,10 @@ async def _serve_client(
     is_welcome = clients.enter(client)
     try:
         with scope:
+            if is_welcome and without_tls is not None:
+                assert isinstance(stream, TlsStream)
+                if plain := await _plain_stream(stream):
+                    stream, respond = plain, without_tls
             if isinstance(stream, TlsStream) and not (is_welcome and await _agree(stream, user)):
                 return
             if is_welcome:
@@ -264,6 +277,14 @@ async def _count_tunnel(
         text = "this node has too many connections to containers; try again later"
         return error_response(429, text)
     return await respond(request)
+
+
+async def _plain_stream(stream: TlsStream) -> trio.SocketStream | None:
+    """Return the stream under *stream* if the client's first byte does not begin a handshake."""
+    under = stream.transport_stream
+    assert isinstance(under, trio.SocketStream)
+    with trio.fail_after(HANDSHAKE_SECONDS):
+        return None if await under.socket.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE else under
 
 
 async def _agree(stream: TlsStream, user: str) -> bool:
