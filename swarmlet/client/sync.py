@@ -59,8 +59,13 @@ class Client:
         *,
         warn: Callable[[str], None] = lambda _: None,
         seconds: float | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> None:
-        """*warn* gets what the daemon says beside an answer; *seconds* is the wait for one."""
+        """*warn* gets what the daemon says beside an answer; *seconds* is the wait for one.
+
+        *headers* go with every call.
+        """
+        self._headers = {"User-Agent": USER_AGENT, **(headers or {})}
         self._seconds = ANSWER_SECONDS if seconds is None else seconds
         self.host = host
         self._warn = warn
@@ -172,7 +177,7 @@ class Client:
         connection.sock.settimeout(seconds)
         target = target_of(path, query or {})
         try:
-            answer = connection.ask(method, target, {"User-Agent": USER_AGENT, **headers}, body)
+            answer = connection.ask(method, target, {**self._headers, **headers}, body)
             if answer.status >= 400:
                 said = b"".join(connection.body(answer)) if method != "HEAD" else b""
                 raise Refused(answer.status, message_of(said, answer.status))
