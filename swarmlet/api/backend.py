@@ -503,6 +503,29 @@ class Control(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True)
+class AlertFailure:
+    """Why the last attempt to send a message has failed, and how many have in a row."""
+
+    error: str
+    since: float
+    attempts: int
+
+
+class Alerting(Protocol):
+    """What this manager knows of alerts besides their records. They are given by their names."""
+
+    def failures(self) -> Mapping[str, AlertFailure]: ...
+
+    def recovered(self, name: str) -> None:
+        """A test message has arrived, so those that wait are sent at once."""
+        ...
+
+    def claim(self, name: str) -> dict[str, Any]:
+        """Return whether this manager reports the loss of the leader, as JSON."""
+        ...
+
+
 class Proxies(Protocol):
     """The ingress and the function gateway on this node. Each method may raise ApiError."""
 
@@ -612,6 +635,11 @@ class LocalNode(Protocol):
 
     @property
     def proxies(self) -> Proxies: ...
+
+    @property
+    def alerting(self) -> Alerting | None:
+        """None unless this is a manager of a swarm with alerts."""
+        ...
 
     @property
     def recovery(self) -> Recovery: ...

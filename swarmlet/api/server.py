@@ -10,6 +10,7 @@ from swarmlet.api.http.router import Router
 from swarmlet.http.listeners import client_context, serve_tcp, serve_unix
 from swarmlet.http.serving import serve_stream
 lazy from swarmlet.api.cluster import membership, routes
+lazy from swarmlet.api.monitoring import alerts
 lazy from swarmlet.api.monitoring import routes as monitoring
 
 __all__ = [
@@ -60,5 +61,9 @@ def routes_of_monitoring() -> tuple[Route, ...]:
     return monitoring.ROUTES
 
 
+def routes_of_alerts() -> tuple[Route, ...]:
+    return alerts.ROUTES
+
+
 #: What further calls need, in the order in which it is loaded until one has its route.
-LATE_ROUTES = (routes_into_swarm, routes_of_swarm, routes_of_monitoring)
+LATE_ROUTES = (routes_into_swarm, routes_of_swarm, routes_of_monitoring, routes_of_alerts)

@@ -73,6 +73,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
     "Swarm": {
         **_INIT,
         "status": ("status:status", "Show whether the swarm is well, and what to do if not"),
+        "alert": ("", "Send messages when something is wrong"),
         "node": ("", "Manage the nodes of the swarm"),
         "service": ("", "Manage services: containers that the swarm keeps running"),
         "stack": ("", "Manage stacks: the services of a Compose file"),
@@ -171,6 +172,18 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "join-token": (f"{_TOKEN}:join_token", "Show or rotate a join token"),
             **_KEYS,
             "update": (f"{_SWARM}:update", "Change settings of the swarm"),
+        },
+    ),
+    "alert": (
+        "Manage alerts: messages about the problems that `swarmlet status` lists.",
+        {
+            "add": ("alert:add", "Send problems to a URL"),
+            "ls": ("alert:ls", "List alerts, and whether their messages arrive"),
+            "inspect": ("alert:inspect", "Show alerts and their incidents"),
+            "rm": ("alert:rm", "Remove alerts"),
+            "test": ("alert:test", "Send a test message"),
+            "silence": ("alert:silence", "Send nothing for a while"),
+            "unsilence": ("alert:unsilence", "End a silence"),
         },
     ),
     "floating-ip": (

@@ -22,7 +22,7 @@ The map
     a node          node listeners gossip gossipstate peercalls roots quorum clusterevents
                     floatingips proxies proxyfeed proxytable
     a manager       manager raftlog rafttransport logkeys imagepinning autoscaling backuptimer
-                    certifier
+                    certifier alerting
     disasters       backup recovery splitbrain
 
 What always holds

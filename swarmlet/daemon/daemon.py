@@ -57,7 +57,7 @@ lazy from swarmlet.daemon.membership import MembershipController
 lazy from swarmlet.daemon.metricsport import serve_metrics
 
 if TYPE_CHECKING:
-    from swarmlet.api.backend import GossipState
+    from swarmlet.api.backend import Alerting, GossipState
     from swarmlet.api.raftstate import Recovery
     from swarmlet.daemon.node import Node
     from swarmlet.manager.control import Control
@@ -399,6 +399,10 @@ class Daemon:
                 503, "this node is not in a swarm; run `swarmlet init` or `swarmlet join`"
             )
         return self.node.proxies
+
+    @property
+    def alerting(self) -> Alerting | None:
+        return self.node.alerting if self.node is not None else None
 
     @property
     def sharing(self) -> NodeSharing:

@@ -84,6 +84,7 @@ from swarmlet.transport import (
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.hostmemory import memory_bytes
+lazy from swarmlet.daemon.alerting import Alerting
 lazy from swarmlet.daemon.backuptimer import BackupTimer
 lazy from swarmlet.daemon.enrolment import ManagerEnrolment
 lazy from swarmlet.daemon.floatingips import FloatingIps
@@ -201,6 +202,7 @@ class Node:
         self._nursery: trio.Nursery | None = None
         self._floating: FloatingIps | None = None  # once the swarm has one
         self._proxies: NodeProxies | None = None  # once one is used on this node
+        self.alerting: Alerting | None = None  # on a manager, while the swarm has alerts
         self._run_dir = supervisor.run_dir
         self._had_proxies = has_proxies(supervisor.run_dir)
         self._images = images
@@ -398,6 +400,7 @@ class Node:
                     nursery.start_soon(run_once_there_is_room, self.manager, self._see_to_log)
                 nursery.start_soon(recheck_forever, self.manager.store, self.transport)
                 nursery.start_soon(self._boundary.keep_up, self._run_backups, self.manager)
+                nursery.start_soon(self._boundary.keep_up, self._run_alerts, self.manager)
             await nursery.start(self.renewer.run)
             nursery.start_soon(self._roots.run)
             nursery.start_soon(self._boundary.keep_up, self.storage.run)
@@ -414,6 +417,23 @@ class Node:
             if store.state.rows(Table.BACKUP_SCHEDULE):
                 await BackupTimer(store, self.id, lambda: self.leader, socket).run()
             await store.wait_beyond(store.state.index)
+
+    async def _run_alerts(self, manager: Manager) -> None:
+        """They are loaded only once the swarm has one."""
+        while True:
+            while not manager.store.state.rows(Table.ALERT):
+                await manager.store.wait_beyond(manager.store.state.index)
+            self.alerting = Alerting(
+                manager,
+                self.id,
+                name=self._settings.host_name,
+                journal=self.journal,
+                respond=self._respond,
+                dial=partial(self.calls.dial, looks=True),
+                rng=self._rng,
+            )
+            await self.alerting.run()
+            self.alerting = None
 
     async def _see_to_log(self) -> bool:
         folder = self._settings.state_dir

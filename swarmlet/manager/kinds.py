@@ -23,6 +23,7 @@ from swarmlet.manager.errors import Conflicting, NotFound
 from swarmlet.manager.lookup import check_version
 from swarmlet.model import NodeId, Object, Role, Table
 from swarmlet.util.records import dataclass
+lazy from swarmlet.manager import alerts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +89,10 @@ KINDS: Final[frozendict[Table, Kind]] = frozendict(
         ),
         Table.PROXY: Kind(
             is_named=False, admit=lambda put, asked, current: routing.admit(put.state, asked)
+        ),
+        Table.ALERT: Kind(
+            is_named=False,
+            admit=lambda put, asked, current: alerts.admit(put.state, asked, current),
         ),
         Table.IMAGE_TAG: Kind(
             is_named=False,

@@ -59,6 +59,7 @@ class Table(enum.StrEnum):
     PROXY = "proxy"
     CERTIFICATE = "certificate"
     ISSUER_KEY = "issuer_key"
+    ALERT = "alert"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -71,6 +72,7 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.PROXY: 25,
     Table.CERTIFICATE: 25,
     Table.ISSUER_KEY: 25,
+    Table.ALERT: 25,
 }
 
 
@@ -757,6 +759,47 @@ class HostCertificate:
     limited_by: str = ""  # the directory whose rate limit is the reason for the pause
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Incident:
+    """A condition that has lasted. It is kept until the receiver was told of its end."""
+
+    id: str
+    condition: str  # such as "node-down/h3"
+    since: float
+    completed_at: float = 0.0  # 0 while it lasts
+    severity: int = 0  # the worst so far: 1 is a warning, 2 is critical
+    told: int = 0  # the severity that the receiver knows of
+    summary: str = ""
+    cause: str = ""
+    command: str = ""
+    by_other: bool = False  # another manager has reported it, and reports its end
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AlertState:
+    incidents: tuple[Incident, ...] = ()
+    dropped: int = 0  # incidents that had to make room before they were sent
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Alert:
+    """A receiver of messages about the swarm's conditions. It stays on the managers."""
+
+    table: ClassVar[Table] = Table.ALERT
+
+    id: str  # its name
+    url: str = field(repr=False)  # a secret
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    after: float = 0.0  # seconds for which a condition must last
+    heartbeat: float = 0.0  # seconds between two signs of life; 0: none are sent
+    severity: int = 1  # the least that is reported
+    #: Until when nothing is sent about a condition, about a kind, or with "" about anything.
+    silences: Mapping[str, float] = frozendict()
+    state: AlertState = AlertState()  # written by the leader (daemon/alerting.py)
+
+
 Object: TypeAlias = (
     Cluster
     | Node
@@ -777,4 +820,5 @@ Object: TypeAlias = (
     | IssuerKey
     | HostCertificate
     | ReplicatedVolume
+    | Alert
 )

@@ -264,6 +264,7 @@ class FakeNode:
 
     def __init__(self, fake: Fake, id_: NodeId, *, active: bool = True) -> None:
         self._fake = fake
+        self.alerting: Any = None
         self.images: Any = ImageStore(fake.folder / NAMES[id_] / "images")
         self._folder = fake.folder / NAMES[id_]
         self.left: list[bool] = []

@@ -5,10 +5,14 @@
     workloads.py    its rules for services and jobs                                       (pure)
     metrics.py      the conditions and other figures in Prometheus' format                (pure)
     routes.py       collects what is known, and serves the result
+    alerts.py       the API of alerts, which daemon/alerting.py sends
+    incidents.py    when an alert sends a message, retries it, or leaves it to another    (pure)
+    messages.py     what a message says                                                   (pure)
+    delivery.py     starts the process that sends one (addons/alerts)
 
 What always holds
     - A condition keeps its id for as long as it lasts, also when its severity, its text or the
       leader changes.
     - The states of nodes, services and volumes come from the code that `ls` uses, so both agree.
-    - Nothing is written, and a node answers also when it reaches no leader.
+    - Only the incidents of alerts are written, and a node answers also when it reaches no leader.
 """

@@ -25,6 +25,17 @@ NOTE, WARNING, CRITICAL = Severity
 CERTIFICATE_SECONDS = 14 * 86_400.0
 #: The share of a replicated volume that is used when it is reported as nearly full.
 VOLUME_FULL_SHARE = 0.9
+#: Attempts in a row after which a receiver of alerts is reported as failing.
+ALERT_ATTEMPTS = 3
+#: All kinds of conditions that a daemon finds.
+KINDS = """
+    alert-failing backup-failed backup-none backup-overdue ca-rotation certificate floating-ip
+    job-failed job-missed job-waiting manager-locked manager-unreachable networks-unencrypted
+    no-leader no-swarm node-address node-clock node-disk node-down node-encryption node-error
+    node-ingress node-memory node-shutdown node-tasks node-version port-taken proxy-down
+    quorum-at-risk service-crash-loop service-replicas service-update service-waiting
+    volume-degraded volume-full volume-unavailable
+""".split()  # noqa: SIM905 (a list would take a line for each)
 _NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.
 _NODE_FAULTS = {
@@ -54,6 +65,7 @@ def assess(site: Site) -> list[Condition]:
         found += () if site.is_masked else _backups(site, view)
         found += _networks(view)
     found += _floating_ips(site)
+    found += _alerts(site)
     return sorted(found, key=lambda condition: -condition.severity)
 
 
@@ -311,3 +323,10 @@ def _floating_ips(site: Site) -> Iterator[Condition]:
             yield Condition(
                 "floating-ip", one.address, CRITICAL, summary, cause, "swarmlet floating-ip ls"
             )
+
+
+def _alerts(site: Site) -> Iterator[Condition]:
+    for name, failure in sorted(site.alert_failures.items()):
+        if failure.attempts >= ALERT_ATTEMPTS:
+            summary, command = f"alert {name} cannot be delivered", f"swarmlet alert test {name}"
+            yield Condition("alert-failing", name, WARNING, summary, failure.error, command)

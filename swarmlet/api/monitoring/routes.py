@@ -68,7 +68,13 @@ def _site_here(call: Call) -> Site:
     here, gossip = call.node.status, call.node.gossip_state
     if here.state in (LocalState.INACTIVE, LocalState.ERROR):
         return Site(here=here)
-    return Site(here=here, members=gossip.members(), floating_ips=gossip.floating_ips())
+    alerting = call.node.alerting
+    return Site(
+        here=here,
+        members=gossip.members(),
+        floating_ips=gossip.floating_ips(),
+        alert_failures=alerting.failures() if alerting and not call.masked else {},
+    )
 
 
 async def site_of_leader(call: Call) -> Site:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Mapping, Sequence
 
-from swarmlet.api.backend import FloatingIpState, LocalStatus, Member
+from swarmlet.api.backend import AlertFailure, FloatingIpState, LocalStatus, Member
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.docker.units import human_age
 from swarmlet.manager.view import View
@@ -46,6 +46,7 @@ class Site:
     floating_ips: Sequence[FloatingIpState] = ()
     #: For the ingress and the function gateway, their states on the nodes (cluster/proxies.py).
     proxies: Mapping[str, Sequence[Mapping[str, str]]] = frozendict()
+    alert_failures: Mapping[str, AlertFailure] = frozendict()
 
 
 def verdict(conditions: Iterable[Condition]) -> str:
