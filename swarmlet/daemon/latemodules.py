@@ -31,6 +31,7 @@ NOT_OURS = (
     "swarmlet.client",
     "swarmlet.cli",
     "swarmlet.addons.acme",
+    "swarmlet.addons.alerts",
     "swarmlet.addons.backups",
     "swarmlet.addons.cri",
     "swarmlet.addons.functions",

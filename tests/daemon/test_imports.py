@@ -63,6 +63,13 @@ def test_a_manager_loads_nothing_for_certificates_before_an_issuer_is_enabled() 
     assert loaded.isdisjoint({"acme", "requests", *(f"swarmlet.{name}" for name in ours)})
 
 
+def test_a_manager_loads_nothing_for_alerts_before_there_is_one_and_never_apprise() -> None:
+    api = "swarmlet.api.cluster.routes, swarmlet.api.monitoring.routes"
+    loaded = loaded_by(f"swarmlet.daemon.node, swarmlet.daemon.manager, {api}")
+    assert [name for name in loaded if "alert" in name or "incidents" in name] == []
+    assert loaded_by("swarmlet.daemon.alerting").isdisjoint({"apprise", "requests"})
+
+
 TRIMMED = """
 import gc, sys, typing
 import swarmlet.daemon.__main__
