@@ -17,7 +17,6 @@ import trio
 from swarmlet.api.backend import LocalState
 from swarmlet.api.cluster.nodes import raft_peers
 from swarmlet.api.cluster.proxies import states_on_nodes
-from swarmlet.api.containers.lookup import containers_in_turns
 from swarmlet.api.convert.quorum import spare_managers
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.forwarding import forward
@@ -158,10 +157,10 @@ async def scrape(call: Call) -> Answer:
 
 
 async def _add_tasks(call: Call, found: metrics.Metrics) -> None:
-    running = [one for one in await containers_in_turns(call.node, stopped=False) if one.runs]
-    labels = {one.id: one.state.spec.annotations for one in running if one.state}
+    supervisor = call.node.supervisor
+    labels = {id_: state.spec.annotations for id_, state in supervisor.containers.items()}
     tasks = [id_ for id_ in labels if TASK_NAME in labels[id_]]
-    for stats in await call.node.supervisor.stats(tasks) if tasks else ():
+    for stats in await supervisor.stats(tasks) if tasks else ():  # of those that run
         service = labels[stats.id].get(f"{LABEL_PREFIX}service.name", "")
         # The name is SERVICE.SLOT.ID, and a global service has the node's id for its slot.
         slot = labels[stats.id][TASK_NAME].removeprefix(f"{service}.").partition(".")[0]
