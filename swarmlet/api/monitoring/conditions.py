@@ -11,7 +11,7 @@ from typing import Any
 from swarmlet.api.backend import NO_NODE, LocalState
 from swarmlet.api.cluster.replicatedvolumes import describe_all
 from swarmlet.api.convert.node import node_faults, node_name, node_state, write_manager, write_node
-from swarmlet.api.convert.quorum import quorum_risk
+from swarmlet.api.convert.quorum import quorum_risk, spare_managers
 from swarmlet.api.monitoring.site import Condition, Severity, Site, duration
 from swarmlet.api.monitoring.workloads import workload_conditions
 from swarmlet.manager import certificates, encryption
@@ -69,7 +69,11 @@ def assess(site: Site) -> list[Condition]:
     return sorted(found, key=lambda condition: -condition.severity)
 
 
-def node_documents(site: Site, view: View) -> list[dict[str, Any]]:
+def managers_to_spare(site: Site, view: View) -> int:
+    return max(0, spare_managers(_node_documents(site, view)))
+
+
+def _node_documents(site: Site, view: View) -> list[dict[str, Any]]:
     return [
         write_node(node, view, _leader_of(site), site.peers) for node in view.state.nodes.values()
     ]
@@ -176,7 +180,7 @@ def _own_version(site: Site, view: View) -> str:
 
 
 def _quorum(site: Site, view: View) -> Iterator[Condition]:
-    if not site.no_leader and (risk := quorum_risk(node_documents(site, view))):
+    if not site.no_leader and (risk := quorum_risk(_node_documents(site, view))):
         problem, *advice = risk
         yield Condition(
             "quorum-at-risk",

@@ -13,10 +13,14 @@ from typing import Any
 from swarmlet.api.cluster.replicatedvolumes import describe_all
 from swarmlet.api.cluster.services import job_status, service_status
 from swarmlet.api.convert.node import node_state
-from swarmlet.api.convert.quorum import spare_managers
 from swarmlet.api.convert.task import state_name, state_of
-from swarmlet.api.monitoring.conditions import assess, backup_schedule, node_documents, node_names
-from swarmlet.api.monitoring.site import Severity, Site
+from swarmlet.api.monitoring.conditions import (
+    assess,
+    backup_schedule,
+    managers_to_spare,
+    node_names,
+)
+from swarmlet.api.monitoring.site import Site, worst
 from swarmlet.api.raftstate import RaftState
 from swarmlet.cluster.state import by_service
 from swarmlet.engine.hostusage import HostUsage
@@ -159,13 +163,13 @@ def add_raft(metrics: Metrics, raft: RaftState) -> None:
 
 def add_site(metrics: Metrics, site: Site) -> None:
     conditions, view = assess(site), site.view
-    metrics.add("status", max((one.severity for one in conditions), default=Severity.NOTE))
+    metrics.add("status", worst(conditions))
     for one in conditions:
         severity = one.severity.name.lower()
         metrics.add("condition", 1, kind=one.kind, subject=one.subject, severity=severity)
     if view is None or site.no_leader:
         return  # old figures would look like present ones
-    metrics.add("spare_managers", max(0, spare_managers(node_documents(site, view))))
+    metrics.add("spare_managers", managers_to_spare(site, view))
     for id_, name in node_names(view).items():
         metrics.add("node_ready", node_state(view.state.nodes[id_], view) == "ready", node=name)
     _add_services(metrics, view, has_ingress=INGRESS in site.proxies)

@@ -17,13 +17,13 @@ import trio
 from swarmlet.api.backend import LocalState
 from swarmlet.api.cluster.nodes import raft_peers
 from swarmlet.api.cluster.proxies import states_on_nodes
-from swarmlet.api.convert.quorum import spare_managers
+from swarmlet.api.convert.node import node_state
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.forwarding import forward
 from swarmlet.api.http.rights import Right
 from swarmlet.api.http.router import answer_as
 from swarmlet.api.monitoring import metrics
-from swarmlet.api.monitoring.conditions import assess, backup_schedule, node_documents
+from swarmlet.api.monitoring.conditions import assess, backup_schedule, managers_to_spare
 from swarmlet.api.monitoring.site import Site, verdict
 from swarmlet.docker.times import timestamp
 from swarmlet.engine.hostusage import read_usage
@@ -32,7 +32,7 @@ from swarmlet.http.exchange import Answer, ApiError, Response, json_response
 from swarmlet.http.upstream import CALL_ROUND_TRIPS
 from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.view import View
-from swarmlet.model import Table
+from swarmlet.model import Role, Table
 from swarmlet.util.numerals import is_number
 
 #: Seconds that the leader has to answer, besides the round trips. They cover an election.
@@ -122,13 +122,13 @@ def write_status(site: Site) -> dict[str, Any]:
 
 
 def _overview(site: Site, view: View) -> dict[str, Any]:
-    state, documents = view.state, node_documents(site, view)
+    state, nodes = view.state, view.state.nodes.values()
     schedule = None if site.is_masked else backup_schedule(view)
     return {
-        "Nodes": len(documents),
-        "ReadyNodes": sum(node["Status"]["State"] == "ready" for node in documents),
-        "Managers": sum(node["Spec"]["Role"] == "manager" for node in documents),
-        "SpareManagers": max(0, spare_managers(documents)),
+        "Nodes": len(nodes),
+        "ReadyNodes": sum(node_state(node, view) == "ready" for node in nodes),
+        "Managers": sum(node.spec.role is Role.MANAGER for node in nodes),
+        "SpareManagers": managers_to_spare(site, view),
         "Services": len(state.services),
         "RunningTasks": sum(map(view.is_ready, state.tasks.values())),
         "ReplicatedVolumes": sum(not volume.removed for volume in state.volumes.values()),

@@ -49,9 +49,13 @@ class Site:
     alert_failures: Mapping[str, AlertFailure] = frozendict()
 
 
+def worst(conditions: Iterable[Condition]) -> Severity:
+    return max((condition.severity for condition in conditions), default=Severity.NOTE)
+
+
 def verdict(conditions: Iterable[Condition]) -> str:
-    worst = max((condition.severity for condition in conditions), default=Severity.NOTE)
-    return "well" if worst is Severity.NOTE else worst.name.lower()
+    severity = worst(conditions)
+    return "well" if severity is Severity.NOTE else severity.name.lower()
 
 
 def duration(seconds: float) -> str:
