@@ -38,7 +38,7 @@ from overlay.tunnel import MISSING
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ClusterView, EndpointView, Kind, NetworkView, NodeView
 from swarmlet.model import NodeId, tunnel_port
-from swarmlet.network.encryption import BEGINS, Encryption, Wanted, can_encrypt
+from swarmlet.network.encryption import BEGINS, Encryption, Wanted
 from swarmlet.network.host import HostObserver
 from swarmlet.network.interfaces import local_address_toward
 from swarmlet.network.ipv6proxy import Ipv6Proxy, Ipv6Servers, MeshServers
@@ -177,7 +177,7 @@ class HostNetwork:
         self._ipv6_servers = Ipv6Servers(self.path_of, self.poke)
         self.mesh_servers = MeshServers(self.path_of)
         self._encryption = Encryption(run_dir, state_dir, self.poke)
-        self.nat_tunnel = NatTunnel(state_dir, self.poke)
+        self.nat_tunnel = NatTunnel(state_dir, self.poke, lambda: self._encryption.has_wireguard)
         self._paths = PathMtus(lambda: self._tell_leader())
         self.surroundings = HostObserver(
             self._gateway,
@@ -251,7 +251,7 @@ class HostNetwork:
         if (fault := self._encryption.fault) == BEGINS:
             held = {one.port for one in self.surroundings.present if one.protocol is Protocol.UDP}
             has_tunnel = any(n.encrypted for n in self.assignment.all(Kind.NETWORK, NetworkView))
-            if not (self._encryption.public_keys or can_encrypt()):
+            if not self._encryption.has_wireguard:
                 fault = MISSING
             elif (taken := held.intersection(ports)) and not has_tunnel:
                 fault = f"UDP port {min(taken)} is in use by another program"

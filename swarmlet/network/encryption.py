@@ -96,7 +96,7 @@ class Review:
 
 
 class Encryption:
-    """run() owns all of it. *changed* is called when `public_keys` or `fault` has changed."""
+    """run() owns all of it. *changed* is called when one of its public attributes has changed."""
 
     def __init__(self, run_dir: Path, state_dir: Path, changed: Callable[[], None]) -> None:
         self._namespace = run_dir / "netns" / TUNNEL_NAMESPACE
@@ -114,6 +114,8 @@ class Encryption:
         self._bell = Notifier()
         #: Why encrypted networks do not work here; "" if they do.
         self.fault = BEGINS
+        #: What can_encrypt() last said. Others ask here, since that may block.
+        self.has_wireguard = False
 
     @property
     def public_keys(self) -> tuple[str, ...]:
@@ -183,8 +185,9 @@ class Encryption:
         self._bell.ring()
 
     async def _see_to_all(self) -> None:
-        before = self.public_keys, self.fault
+        before = self.public_keys, self.fault, self.has_wireguard
         try:
+            self.has_wireguard = self.has_wireguard or await trio.to_thread.run_sync(can_encrypt)
             lack = await self._see_to_keys() if self._epoch else BEGINS  # 0: in no cluster
             if self._wanted is None:
                 self._made, self.fault = None, BEGINS
@@ -193,14 +196,14 @@ class Encryption:
             else:
                 await self._see_to_device(self._wanted, self._keys)
         finally:  # after a fault as well: the next turn would not see that the keys are new
-            if before != (self.public_keys, self.fault):
+            if before != (self.public_keys, self.fault, self.has_wireguard):
                 self._changed()
 
     async def _see_to_keys(self) -> str:
         """Take the step that is due; return why that cannot be done, "" if it is."""
         try:
             if self._keys is None:
-                if not await trio.to_thread.run_sync(can_encrypt):
+                if not self.has_wireguard:
                     return MISSING
                 self._keys = await trio.to_thread.run_sync(self._read_keys)
             keys = advance(self._keys, self._epoch, time.time(), _new_key, self._listed)
@@ -264,7 +267,7 @@ def _strangers(tunnel: Tunnel, before: Tunnel | None) -> set[str]:
 
 
 def can_encrypt() -> bool:
-    """Whether this host has a WireGuard."""
+    """Whether this host has a WireGuard. Blocks while a directory of the PATH hangs."""
     return has_module("wireguard") or shutil.which(PROGRAM) is not None
 
 

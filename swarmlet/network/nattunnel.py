@@ -28,7 +28,6 @@ from swarmlet.network.encryption import (
     LOOK,
     SETTLE,
     Review,
-    can_encrypt,
     is_made,
     new_key_pair,
 )
@@ -63,9 +62,12 @@ class TunnelEnd:
 class NatTunnel:
     """run() owns the device. *changed* is called when the device has."""
 
-    def __init__(self, state_dir: Path, changed: Callable[[], None]) -> None:
+    def __init__(
+        self, state_dir: Path, changed: Callable[[], None], has_wireguard: Callable[[], bool]
+    ) -> None:
         self._file = state_dir / FILE
         self._changed = changed
+        self._has_wireguard = has_wireguard
         self._own = NodeId("")
         self._end: TunnelEnd | None = None
         self._stored: TunnelEnd | None = None
@@ -150,7 +152,7 @@ class NatTunnel:
 
     def _make_end(self, nodes: Iterable[NodeView]) -> bool:
         """Have a key, and an address that no other node has; False if there is no WireGuard."""
-        if self._end is None and not can_encrypt():
+        if self._end is None and not self._has_wireguard():
             if not self.fault:
                 logger.warning("nodes behind a router and this one cannot meet reason=%s", MISSING)
             self.fault = MISSING
@@ -218,7 +220,7 @@ class NatTunnel:
             await self._store()
             await self._see_to_device()
             await self._greet()
-            if self.is_stranded and await trio.to_thread.run_sync(can_encrypt):
+            if self.is_stranded and self._has_wireguard():
                 self.is_stranded = False
                 self.dial_again()
             with trio.move_on_after(LOOK if self._tunnel or self.is_stranded else math.inf):

@@ -366,9 +366,10 @@ async def test_a_host_says_why_it_has_no_device_of_wireguard(monkeypatch, is_nee
 async def test_a_host_behind_a_router_is_told_what_to_install(monkeypatch, tmp_path):
     monkeypatch.setattr(nattunnel, "is_own", lambda _: False)
     host = Host()
-    host.nat_tunnel = nattunnel.NatTunnel(tmp_path, lambda: None)
+    has_wireguard = Mock()
+    host.nat_tunnel = nattunnel.NatTunnel(tmp_path, lambda: None, has_wireguard)
     for is_installed in False, True:
-        monkeypatch.setattr(nattunnel, "can_encrypt", Mock(return_value=is_installed))
+        has_wireguard.return_value = is_installed
         host.nat_tunnel.hear("198.51.100.9", "192.168.1.10")
         faults = await faults_with(monkeypatch, set(), host=host)
         assert any("install wireguard-go" in one.advice for one in faults) is not is_installed

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from ipaddress import ip_address
 from unittest.mock import AsyncMock, Mock
 
@@ -11,8 +12,10 @@ from overlay.naming import NAT_TUNNEL_SUBNET
 from swarmlet.cluster.session import Kind, NodeView
 from swarmlet.model import NodeId
 from swarmlet.network import nattunnel
+from swarmlet.network.controller import HostNetwork
 from swarmlet.network.natpeers import choose_address, nat_tunnel_peers, needs_nat_tunnel, place_of
 from tests.doubles import do_without_threads
+from tests.lab import eventually
 from tests.network.test_controller import SLOW, SlowKernel, slow_host
 from tests.network.test_topology import assignment
 
@@ -87,9 +90,8 @@ def test_networks_send_to_where_the_answer_can_come_from() -> None:
 
 
 def test_a_session_by_the_detour_says_nothing_of_the_router(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(nattunnel, "can_encrypt", lambda: True)
     monkeypatch.setattr(nattunnel, "is_own", lambda address: address != "198.51.100.9")
-    end = nattunnel.NatTunnel(tmp_path, lambda: None)
+    end = nattunnel.NatTunnel(tmp_path, lambda: None, lambda: True)
     end.begin(NodeId("s1"))
     assert end.hear("198.51.100.9", "192.168.1.10")
     assert not end.hear(PLACES[NodeId("s1")], "192.168.1.11")
@@ -98,11 +100,13 @@ def test_a_session_by_the_detour_says_nothing_of_the_router(tmp_path, monkeypatc
 
 async def test_a_node_that_has_left_relays_no_more(tmp_path, monkeypatch, autojump_clock) -> None:
     """It is listed until `node rm`, and gossip does not call it dead."""
-    monkeypatch.setattr(nattunnel, "can_encrypt", lambda: True)
+    do_without_threads(monkeypatch)
+    monkeypatch.setattr("swarmlet.network.encryption.can_encrypt", lambda: True)
     monkeypatch.setattr(nattunnel.NatTunnel, "run", staticmethod(trio.sleep_forever))
     monkeypatch.setattr("swarmlet.network.pathmtu.PathMtus.want", lambda *_: None)
     monkeypatch.setattr(SlowKernel, "converge", AsyncMock())
     async with slow_host(tmp_path, monkeypatch, "s1") as host:
+        await trio.sleep(SLOW)
         host.nat_tunnel.hear("198.51.100.9", "192.168.1.10")
         host.assign(assignment(*((Kind.NODE, one.id, one) for one in NODES)))
         for last in map(NodeId, KNOWN):
@@ -117,9 +121,9 @@ async def test_a_change_of_relay_that_failed_halfway_is_undone(
     make = AsyncMock(side_effect=["", "it was killed", ""])
     do_without_threads(monkeypatch)
     monkeypatch.setattr("swarmlet.network.encryption.make_tunnel", make)
-    for name in "can_encrypt", "is_made", "greet":
+    for name in "is_made", "greet":
         monkeypatch.setattr(nattunnel, name, lambda *_: True)
-    end = nattunnel.NatTunnel(tmp_path, lambda: None)
+    end = nattunnel.NatTunnel(tmp_path, lambda: None, lambda: True)
     end.begin(NodeId("s1"))
     end.hear("198.51.100.9", "192.168.1.10")
     for relay in "p1", "p2", "p1":
@@ -133,12 +137,24 @@ async def test_a_host_behind_a_router_dials_again_once_it_has_wireguard(
     tmp_path, monkeypatch, autojump_clock
 ) -> None:
     do_without_threads(monkeypatch)
-    monkeypatch.setattr(nattunnel, "can_encrypt", lambda: trio.current_time() > 60)
     monkeypatch.setattr(nattunnel, "is_there", lambda _: False)
-    end = nattunnel.NatTunnel(tmp_path, lambda: None)
+    end = nattunnel.NatTunnel(tmp_path, lambda: None, lambda: trio.current_time() > 60)
     end.dial_again = Mock()
     assert not end.hear("198.51.100.9", "192.168.1.10")
     with trio.move_on_after(120):
         await end._keep()
     end.dial_again.assert_called_once()
     assert end.hear("198.51.100.9", "192.168.1.10")
+
+
+async def test_the_event_loop_never_searches_the_path_for_wireguard(tmp_path, monkeypatch) -> None:
+    """A directory of the PATH may be on a file server that hangs."""
+    threads = []
+    monkeypatch.setattr("swarmlet.network.encryption.has_module", lambda _: False)
+    monkeypatch.setattr("shutil.which", lambda _: threads.append(threading.current_thread()))
+    monkeypatch.setattr(HostNetwork, "tunnel_ports", (7948, 7949))
+    async with slow_host(tmp_path, monkeypatch, "s1") as host:
+        await eventually(lambda: threads)
+        assert not host.nat_tunnel.hear("198.51.100.9", "192.168.1.10")
+        assert "wireguard-go" in host.encryption_fault
+    assert threading.current_thread() not in threads

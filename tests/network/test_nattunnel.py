@@ -23,7 +23,8 @@ from tests.network.test_topology import node
 
 async def main():
     nattunnel.LOOK, nattunnel.NOTICE_SECONDS, made = math.inf, 0, Notifier()
-    end, own = nattunnel.NatTunnel(pathlib.Path(sys.argv[1]), made.ring), node("a", 1)
+    end = nattunnel.NatTunnel(pathlib.Path(sys.argv[1]), made.ring, lambda: True)
+    own = node("a", 1)
     end.begin(own.id)
     end.hear("198.51.100.9", "192.168.1.10")
     end.want([own], ())
