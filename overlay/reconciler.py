@@ -350,7 +350,8 @@ class Reconciler:
     async def _expect_firewall(self) -> None:
         """Look for a first firewall of iptables-legacy, of which the kernel gives no notice."""
         while True:
-            await trio.sleep(NOTICE_SECONDS)
+            # This includes the whole seconds, at which the daemon's other polls wake it anyway.
+            await trio.sleep(NOTICE_SECONDS - trio.current_time() % NOTICE_SECONDS)
             if self._designer.tracks_vxlan or self._topology is None:
                 continue
             with suppress(OSError, RuntimeError):  # the latter: no thread is to be had

@@ -37,7 +37,7 @@ from swarmlet.transport import ConnectFailed, FrameStream, PeerRefused, Protocol
 from swarmlet.util.boundary import UNMARKED, Boundary
 from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
 from swarmlet.util.records import dataclass
-from swarmlet.util.waiting import Notifier
+from swarmlet.util.waiting import Notifier, sleep_about
 
 logger = logging.getLogger(__name__)
 
@@ -286,7 +286,7 @@ class NodeGossip:
             await gossip.wait_key_missing()
             logger.info("gossip key missing: others have a newer one; asking the managers for it")
             self._want_keys()
-            await trio.sleep(KEYS_EVERY)
+            await sleep_about(KEYS_EVERY)
 
     async def _follow_clock(self, gossip: Gossip) -> None:
         """Tell the others when this host's clock is set: their WireGuard has to know.
@@ -294,7 +294,7 @@ class NodeGossip:
         Gossip carries that because it needs neither a manager nor a right clock.
         """
         while True:
-            await trio.sleep(CLOCK_EVERY)
+            await sleep_about(CLOCK_EVERY)
             if abs((now := booted_at()) - self._booted_at) > CLOCK_STEP:
                 self._booted_at = now
                 gossip.set_facts(self._facts())

@@ -14,6 +14,7 @@ import trio
 from swarmlet.streams.addresses import is_loopback
 from swarmlet.transport import open_listeners
 from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import sleep_about
 
 logger = logging.getLogger(__name__)
 
@@ -94,8 +95,8 @@ async def follow_detour(
         async with trio.open_nursery() as nursery:
             if own := address():
                 nursery.start_soon(serve_at, own)
-            while address() == own:  # noqa: ASYNC110 (as the host's own address is followed)
-                await trio.sleep(LISTEN_RETRY)
+            while address() == own:
+                await sleep_about(LISTEN_RETRY)
             nursery.cancel_scope.cancel()
 
 

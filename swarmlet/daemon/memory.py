@@ -14,6 +14,7 @@ from typing import Any
 import trio
 
 from swarmlet.files.malloc import give_back_at_once, give_back_gaps, set_option
+from swarmlet.util.waiting import sleep_about
 
 #: The generation with which all others are looked at.
 OLDEST = 2
@@ -55,7 +56,7 @@ async def _wait_for_crowd_to_go() -> None:
     """Cancelled tasks leave cycles. Those of 500 followers of a log keep 70 MB."""
     most = living = 0
     while most - living < max(CROWD, living):
-        await trio.sleep(COUNT_EVERY)
+        await sleep_about(COUNT_EVERY)
         living = trio.lowlevel.current_statistics().tasks_living
         most = max(most, living)
     await trio.sleep(COUNT_EVERY)  # for the rest of it

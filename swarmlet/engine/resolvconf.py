@@ -15,6 +15,7 @@ import trio
 from swarmlet.engine.hostfiles import edit_or_warn, read_resolv_conf, resolv_conf
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.waiting import sleep_about
 
 LOOK_EVERY = 3.0
 
@@ -39,7 +40,7 @@ class ResolvConfWatcher:
 
     async def run(self) -> None:
         while True:
-            await trio.sleep(LOOK_EVERY)
+            await sleep_about(LOOK_EVERY)
             if self._supervisor.table.records:
                 await self._complete_all(await trio.to_thread.run_sync(read_resolv_conf))
 

@@ -458,7 +458,8 @@ class Dispatcher:
     # The watch over the nodes.
 
     async def _watch_forever(self) -> None:
-        due = trio.current_time()
+        # Every fourth tick then wakes the daemon together with its polls (sleep_about).
+        due = trio.current_time() // TICK_SECONDS * TICK_SECONDS
         while True:
             due += TICK_SECONDS
             await trio.sleep_until(due)

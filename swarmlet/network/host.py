@@ -39,7 +39,7 @@ from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
 from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import UnusableTemplate
-from swarmlet.util.waiting import Notifier
+from swarmlet.util.waiting import Notifier, sleep_about
 
 logger = logging.getLogger(__name__)
 
@@ -254,13 +254,7 @@ class HostObserver:
         while True:
             began = trio.current_time()
             await self.look_at_networks(anyway=True)  # some routes go without a notice
-            self._disk_fault = await trio.to_thread.run_sync(
-                disk_fault, self._state_dir, self._disk_fault
-            )
-            self._low = await trio.to_thread.run_sync(low_resources, self._state_dir, self._low)
-            self._devices = (await trio.to_thread.run_sync(read_registry)).names
-            self._emulates = await trio.to_thread.run_sync(emulated)
-            self._reserved = tuple(runs(await trio.to_thread.run_sync(self.read_reserved)))
+            await trio.to_thread.run_sync(self._read_files)
             took = trio.current_time() - began
             # A router may have a million routes: at most a hundredth of the time goes into them.
             until = trio.current_time() + min(max(LOOKS * LOOK, 100 * took), LOOKS_MAX * LOOK)
@@ -270,7 +264,15 @@ class HostObserver:
                 took = time.thread_time() - began
                 await self._tell()
                 # A media server has thousands of ports. One look without a port must not free it.
-                await trio.sleep(min(max(LOOK, 100 * took), RELEASE - LOOK))
+                await sleep_about(min(max(LOOK, 100 * took), RELEASE - LOOK))
+
+    def _read_files(self) -> None:
+        """Blocks. One thread does all of it, since handing over costs more than each part."""
+        self._disk_fault = disk_fault(self._state_dir, self._disk_fault)
+        self._low = low_resources(self._state_dir, self._low)
+        self._devices = read_registry().names
+        self._emulates = emulated()
+        self._reserved = tuple(runs(self.read_reserved()))
 
     async def look(self) -> HostView:
         """Look at all of it now, before ports or addresses are given out."""

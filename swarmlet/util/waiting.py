@@ -152,6 +152,14 @@ async def for_each[T](
         raise failures[0]
 
 
+async def sleep_about(seconds: float) -> None:
+    """Sleep between two polls, until a whole second of Trio's clock; *seconds* is at least one.
+
+    Waking an idle process costs more than most polls do. So they all wake it at the same moment.
+    """
+    await trio.sleep_until(round(trio.current_time() + seconds))
+
+
 def leaf_of(failure: BaseException) -> BaseException:
     """Return the failure that a group is about."""
     while isinstance(failure, BaseExceptionGroup):

@@ -68,7 +68,7 @@ async def test_programs_are_found_and_named(version_6_only: bool, tmp_path: Path
         assert all("(pid " in held.program for held in found)
 
 
-@pytest.mark.parametrize(("cost", "pause"), [(0.001, 1.0), (0.015, 1.5), (1.0, RELEASE - 1)])
+@pytest.mark.parametrize(("cost", "pause"), [(0.001, 1.0), (0.02, 2.0), (1.0, RELEASE - 1)])
 async def test_many_ports_are_looked_at_less_often(
     cost, pause, tmp_path, monkeypatch, autojump_clock
 ) -> None:

@@ -19,6 +19,7 @@ from swarmlet.util.waiting import (
     run_long,
     run_program,
     run_stoppable,
+    sleep_about,
 )
 
 
@@ -166,3 +167,18 @@ def test_little_waits_in_the_kernel_for_any_stream_of_a_program(monkeypatch) -> 
             assert 0 < stream.getsockopt(trio.socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT) <= 16 * 1024
 
     run_program(look)
+
+
+async def test_polls_that_began_at_different_times_wake_together(autojump_clock) -> None:
+    woken = set()
+
+    async def poll(begins: float, seconds: float) -> None:
+        await trio.sleep(begins)
+        for _ in range(3):
+            await sleep_about(seconds)
+            woken.add(trio.current_time())
+
+    async with trio.open_nursery() as nursery:
+        for begins, seconds in (0.1, 1), (0.3, 1), (0.7, 1), (0.4, 2):
+            nursery.start_soon(poll, begins, seconds)
+    assert woken == {1, 2, 3, 4, 6}
