@@ -38,6 +38,8 @@ BUSY_LOOK, SHORT_LOOK = 0.02, 0.5
 PROGRESS_BYTES: Final = 256 << 10
 #: After a snapshot the next one waits so many times as long as it took.
 REST_FACTOR: Final = 4
+#: Seconds until a snapshot is tried again that found no room although the reserve was whole.
+RETRY_SECONDS: Final = 5.0
 
 
 class Reserve:
@@ -93,6 +95,7 @@ class Reserve:
     async def keep(self, applier: Applier, offload: Offload) -> None:
         """Follow the size of the state, and win space back while it is short, until cancelled."""
         snapshot_index, tried_at, rest_until = applier.snapshot_index, -math.inf, -math.inf
+        retry_at = -math.inf
         while True:
             applied = applier.applied
             wanted = FOR_THE_LOG + math.ceil(applier.state_bytes_max / self._segment_bytes)
@@ -105,15 +108,18 @@ class Reserve:
             has_room = is_whole and not applier.lacks_room
             self._note(has_room)
             if has_room:
-                tried_at = -math.inf
+                tried_at = retry_at = -math.inf
                 await trio.sleep(BUSY_LOOK)
                 if not applier.lacks_room:
                     await applier.wait_applied(applied + 1)
             elif trio.current_time() >= rest_until and (
-                is_whole  # then it has the room that the snapshot lacked
+                # A whole reserve should have the room that the snapshot lacked.
+                (is_whole and trio.current_time() >= retry_at)
                 or applier.turnover - tried_at >= PROGRESS_BYTES
             ):
                 tried_at, began = applier.turnover, trio.current_time()
+                if is_whole:
+                    retry_at = began + RETRY_SECONDS
                 await offload(self.shrink, FOR_THE_LOG)
                 await applier.reclaim()
                 rest_until = trio.current_time() + REST_FACTOR * (trio.current_time() - began)
