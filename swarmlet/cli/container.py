@@ -28,8 +28,7 @@ from swarmlet.cli.output import (
 from swarmlet.util.texts import shortened
 lazy from swarmlet.cli.logstream import print_log
 lazy from swarmlet.cli.service_logs import show_logs
-lazy from swarmlet.cli.tasks import service_like_an_id, service_named
-lazy from swarmlet.client.sync import Refused
+lazy from swarmlet.cli.tasks import container_or_service
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -172,15 +171,11 @@ def logs(
     """
     asked: dict[str, Any] = {"follow": follow, "tail": tail, "timestamps": timestamps, "part": part}
     asked |= {"since": since, "until": until}
-    if (service := service_like_an_id(app, container)) is None:
-        try:
-            config = app.client.get(f"/containers/{container}/json")["Config"]
-        except Refused as exc:
-            if exc.status != 404 or (service := service_named(app, container)) is None:
-                raise
-    if service is not None:
-        template = service["Spec"]["TaskTemplate"]
-        show_logs(app, f"/services/{service['ID']}/logs", template, **asked)
+    found = container_or_service(
+        app, container, lambda: app.client.get(f"/containers/{container}/json"), lambda one: one
+    )
+    if (config := found.get("Config")) is None:
+        show_logs(app, f"/services/{found['ID']}/logs", found["Spec"]["TaskTemplate"], **asked)
         return
     if part:
         task = (config["Labels"] or {}).get("com.docker.swarm.task.id")

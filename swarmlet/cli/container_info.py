@@ -30,6 +30,7 @@ from swarmlet.cli.output import (
 )
 from swarmlet.cli.terminal import can_redraw
 from swarmlet.util.numerals import is_number
+lazy from swarmlet.cli.tasks import service_like_an_id
 lazy from swarmlet.client.sync import Refused
 
 TYPE_CHECKING = False
@@ -88,6 +89,8 @@ def inspect(app: App, names: tuple[str, ...], format_: str, size: bool, kind: st
 
 
 def _find(app: App, name: str, kind: str | None, size: bool) -> Any:
+    if kind is None and (service := service_like_an_id(app, name)) is not None:
+        return service
     for each, path in PLACES:
         if kind not in (None, each):
             continue

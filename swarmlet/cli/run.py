@@ -39,7 +39,7 @@ from swarmlet.docker.detachkeys import parse_keys
 from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.plainjson import loads
 lazy from swarmlet.cli.pull import pull, with_tag
-lazy from swarmlet.cli.tasks import in_task_of
+lazy from swarmlet.cli.tasks import container_or_service, only_task_of
 lazy from swarmlet.cli.wasm import image_of
 lazy from swarmlet.client.sync import ClientError, Refused
 lazy from swarmlet.docker.logins import LoginError, Logins
@@ -274,9 +274,11 @@ def execute(
         "User": options["user"] or "",
         "WorkingDir": options["workdir"] or "",
     }
-    made = in_task_of(
-        app, container, lambda name: app.client.post(f"/containers/{name}/exec", body)
-    )
+
+    def create(name: str = container) -> Any:
+        return app.client.post(f"/containers/{name}/exec", body)
+
+    made = container_or_service(app, container, create, lambda one: create(only_task_of(app, one)))
     id_ = made["Id"]
     if detach:
         app.client.post(f"/exec/{id_}/start", {"Detach": True, "Tty": terminal})

@@ -53,24 +53,31 @@ def remark_on(task: Mapping[str, Any]) -> str:
 NAMED_MAX = 5
 
 
-def in_task_of[T](app: App, name: str, act: Callable[[str], T]) -> T:
-    """*act* on the container *name*; if there is none, on the one task of the service *name*.
+def container_or_service[T](
+    app: App, name: str, of_container: Callable[[], T], of_service: Callable[[Mapping[str, Any]], T]
+) -> T:
+    """Call *of_container*; but *of_service* if *name* is a service's, and no container's.
 
-    Raises Failure if it has several, ClientError.
+    Raises ClientError.
     """
     if (service := service_like_an_id(app, name)) is None:
         try:
-            return act(name)
+            return of_container()
         except Refused as exc:
-            if exc.status != 404 or (service := service_named(app, name)) is None:
+            if exc.status != 404 or (service := _service_named(app, name)) is None:
                 raise
-    names = _tasks_of(app, service)
+    return of_service(service)
+
+
+def only_task_of(app: App, service: Mapping[str, Any]) -> str:
+    """Return the name of the one running task. Raises Failure if there is none, or several."""
+    name, names = service["Spec"]["Name"], _tasks_of(app, service)
     if not names:
         raise Failure(f"no task of service {name} runs now: see `swarmlet service ps {name}`")
     if len(names) > 1:
         some = ", ".join(names[:NAMED_MAX])
         raise Failure(f"{name} is a service with {len(names)} running tasks: name one, as {some}")
-    return act(names[0])
+    return names[0]
 
 
 def service_like_an_id(app: App, name: str) -> Mapping[str, Any] | None:
@@ -86,11 +93,11 @@ def service_like_an_id(app: App, name: str) -> Mapping[str, Any] | None:
     except Refused as exc:
         if exc.status == 404:
             return None
-    service = service_named(app, name)
+    service = _service_named(app, name)
     return service if service is not None and service["Spec"]["Name"] == name else None
 
 
-def service_named(app: App, name: str) -> Mapping[str, Any] | None:
+def _service_named(app: App, name: str) -> Mapping[str, Any] | None:
     try:
         found: Mapping[str, Any] = app.client.get(f"/services/{name}")
     except Refused:

@@ -216,6 +216,7 @@ async def test_the_name_of_a_service_wins_over_the_beginning_of_an_id() -> None:
         await out("service", "create", "--name", name, "-e", "WHO=service", *program)
         assert await out("exec", name, "sh", "-c", "echo $WHO") == "service"
         assert (await out("logs", name)).endswith("service")
+        assert await out("inspect", "-f", "{{.Spec.Name}}", name) == name
         assert await out("exec", id_[:12], "sh", "-c", "echo $WHO") == "container"
 
 
