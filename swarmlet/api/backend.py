@@ -433,8 +433,8 @@ class Control(Protocol):
         """
         ...
 
-    async def change_volumes(self, step: Callable[[View, Draft], str | None]) -> None:
-        """Write one step that a user asks of a volume; find_made() returns what *step* does."""
+    async def change(self, step: Callable[[View, Draft], str | None]) -> None:
+        """Write the one *step* that a user asks for; find_made() returns what *step* does."""
         ...
 
     async def abandon_data(self, service: ServiceId, slot: int | None) -> None:

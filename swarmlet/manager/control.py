@@ -296,8 +296,8 @@ class Control:
         self.warnings += bindings.abandon_notices(self.view, freed)
         logger.warning("data abandoned replicas=%s", ",".join(binding.id for binding in freed))
 
-    async def change_volumes(self, step: Callable[[View, Draft], str | None]) -> None:
-        """Write one *step* of volumerequests.py, volumemoves.py or volumeconversions.py."""
+    async def change(self, step: Callable[[View, Draft], str | None]) -> None:
+        """Write one *step*, such as those of volumerequests.py or users.py."""
 
         def write(state: ClusterState, draft: Draft) -> str:
             return step(dataclasses.replace(self.view, state=state), draft) or ""

@@ -261,7 +261,7 @@ class FakeCluster:
         self.settle()
         return self.state.services[service]
 
-    async def change_volumes(self, step: Callable[[View, Draft], str | None]) -> None:
+    async def change(self, step: Callable[[View, Draft], str | None]) -> None:
         draft = Draft(self.state)
         self.commit(draft, step(self.view, draft) or "")
 

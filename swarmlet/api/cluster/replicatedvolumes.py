@@ -140,7 +140,7 @@ async def create(call: Call) -> list[str]:
     await _wait_while(call, _awaits_disks, DISKS_SECONDS)
     id_, labels = new_id(secrets.SystemRandom()), fields.text_map("Labels")
     asked = replace(asked, id=id_, name=name, labels=labels)
-    await call.control.change_volumes(partial(volumerequests.create, asked=asked, near=_node(call)))
+    await call.control.change(partial(volumerequests.create, asked=asked, near=_node(call)))
     storage, volume = Storage(call.view), volumerequests.find(call.view.state, name)
     if len(volume.nodes) < volume.copies:
         return [f"volume {name} has only {_health(storage, volume, [])[1]}"]
@@ -158,7 +158,7 @@ async def remove(call: Call) -> None:
     await _wait_while(call, is_being_left, STOPPING_SECONDS)
     if not volumerequests.tasks_of(call.view, name):
         await _wait_while(call, partial(volumerequests.is_in_use, volume=volume), REPORT_SECONDS)
-    await call.control.change_volumes(partial(volumerequests.remove, name=name))
+    await call.control.change(partial(volumerequests.remove, name=name))
 
 
 async def update(call: Call) -> Answer:
@@ -171,13 +171,13 @@ async def update(call: Call) -> Answer:
         size=volumeoptions.read_size(size) if size else 0,
         manual_failover=volumeoptions.read_failover(failover) if failover else None,
     )
-    await call.control.change_volumes(request)
+    await call.control.change(request)
     return await inspect(call)
 
 
 async def move(call: Call) -> Answer:
     request = partial(volumerequests.move, name=_name(call), node=_node(call))
-    await call.control.change_volumes(request)
+    await call.control.change(request)
     return await inspect(call)
 
 
@@ -195,13 +195,13 @@ async def promote(call: Call) -> Answer:
             f"this would lose {loss}. The other copies are then overwritten when their nodes come "
             "back. Add --force to accept that",
         )
-    await call.control.change_volumes(partial(volumerequests.promote, name=name, node=node))
+    await call.control.change(partial(volumerequests.promote, name=name, node=node))
     return json_response({"Lost": loss})
 
 
 async def hold(call: Call) -> Answer:
     holder = call.request.query.text("holder")[:300]
-    await call.control.change_volumes(partial(volumerequests.hold, name=_name(call), holder=holder))
+    await call.control.change(partial(volumerequests.hold, name=_name(call), holder=holder))
     return await inspect(call)
 
 
@@ -209,7 +209,7 @@ async def replace_lost(call: Call) -> Answer:
     name, copy = _name(call), call.request.query.text("copy")
     for node in (await plain_holders(call, [name]))[0].values():
         raise volumerequests.name_taken(name, node)
-    await call.control.change_volumes(partial(volumerequests.replace_lost, name=name, copy=copy))
+    await call.control.change(partial(volumerequests.replace_lost, name=name, copy=copy))
     return await inspect(call)
 
 

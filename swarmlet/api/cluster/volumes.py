@@ -92,7 +92,7 @@ async def move_volume(call: Call) -> Answer:
         "finish": partial(volumeconversions.finish, aside=copy),
     }
     if step in steps:
-        await control.change_volumes(partial(steps[step], move=move))
+        await control.change(partial(steps[step], move=move))
     elif step == "check-plain":
         volumeconversions.check_plain(control.view, move.volume)
     elif step == "check-unused":
