@@ -10,6 +10,7 @@ The life of a call
     containers/   handlers: containers here, and tasks' on other nodes
     host/         handlers: images, volumes, networks, the daemon and its disk
     monitoring/   handlers: whether the swarm is well, and metrics
+    users/        users, their sessions, and the gate in front of users.sock
     distribution/ the image registry that each node serves
     convert/      Docker's JSON to our records and back               (pure)
 

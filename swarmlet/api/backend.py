@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from swarmlet.manager.imagepins import Pinned
     from swarmlet.manager.kinds import Delete
     from swarmlet.manager.view import View
+    from swarmlet.manager.writer import Recorder
     from swarmlet.runtime.supervisor import Supervisor
 
 # What gossip on this node has to show: members, news of them, counters.
@@ -367,8 +368,11 @@ class Control(Protocol):
     @property
     def view(self) -> View: ...
 
-    def asked_by(self, request: str) -> Control:
-        """This control for the one change that *request* asks for; "" for reads."""
+    def asked_by(self, request: str, record: Recorder | None = None) -> Control:
+        """This control for the one change that *request* asks for; "" for reads.
+
+        *record* adds that change to the history.
+        """
         ...
 
     def find_made(self, *, repeated: bool, after: int = 0) -> str | None:
@@ -419,6 +423,7 @@ class Control(Protocol):
         *,
         version: int,
         rollback: bool = False,
+        revision: int = 0,
         autoscaled: bool = False,
         if_changed: bool = False,
         registry_auth: str = "",
@@ -428,6 +433,7 @@ class Control(Protocol):
     ) -> Service:
         """With *rollback* the service returns to its previous spec and *spec* is not looked at.
 
+        *revision*: it returns to that one of its history instead, whose spec is *spec*.
         *autoscaled*: only its size and labels are taken, and that does not count as an update.
         *if_changed*: with the template that it has, only the login is taken.
         """

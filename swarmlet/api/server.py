@@ -12,6 +12,7 @@ from swarmlet.http.serving import serve_stream
 lazy from swarmlet.api.cluster import membership, routes
 lazy from swarmlet.api.monitoring import alerts
 lazy from swarmlet.api.monitoring import routes as monitoring
+lazy from swarmlet.api.users import routes as users
 
 __all__ = [
     "EARLY_ROUTES",
@@ -65,5 +66,16 @@ def routes_of_alerts() -> tuple[Route, ...]:
     return alerts.ROUTES
 
 
+def routes_of_users() -> tuple[Route, ...]:
+    return users.ROUTES
+
+
 #: What further calls need, in the order in which it is loaded until one has its route.
-LATE_ROUTES = (routes_into_swarm, routes_of_swarm, routes_of_monitoring, routes_of_alerts)
+LATE_ROUTES = (
+    routes_into_swarm,
+    routes_of_swarm,
+    routes_of_monitoring,
+    routes_of_users,
+    routes_of_users,
+    routes_of_alerts,
+)

@@ -271,6 +271,11 @@ class Draft:
         return {table for table, _ in self._writes}
 
     @property
+    def written(self) -> list[tuple[Table, str]]:
+        """The objects that it puts or deletes."""
+        return list(self._writes)
+
+    @property
     def is_empty(self) -> bool:
         return not self._writes
 

@@ -108,6 +108,10 @@ class Settings:
         return self.run_dir / "swarmlet.sock"
 
     @property
+    def users_socket_path(self) -> Path:
+        return self.run_dir / "users.sock"
+
+    @property
     def host_name(self) -> str:
         # Linux takes any bytes for a name, and what nodes tell each other is UTF-8.
         return os.fsencode(self.name or socket.gethostname()).decode(errors="replace")

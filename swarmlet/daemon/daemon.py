@@ -50,6 +50,7 @@ from swarmlet.runtime.host import probe
 from swarmlet.runtime.oom import watch_oom_kills
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import UNMARKED, Boundary
+lazy from swarmlet.api.users.gate import Gate
 lazy from swarmlet.build.builder import Builder
 lazy from swarmlet.build.usage import FOLDER
 lazy from swarmlet.daemon.gossipstate import NodeGossipState
@@ -165,13 +166,14 @@ class Daemon:
         self._membership: MembershipController | None = None
         self._nursery: trio.Nursery | None = None
         self._has_started = trio.Event()
+        self._has_managed = trio.Event()
 
     # Life.
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled; started() once the API answers."""
-        router = make_router(self)
-        self._respond = router.respond
+        self._router = make_router(self)
+        self._respond = self._router.respond
         self.registry = NodeRegistry(
             self.settings.registry_port,
             self.images,
@@ -221,6 +223,7 @@ class Daemon:
                     await work.start(self._serve_tcp)
                 keep_up, settings = self.boundary.keep_up, self.settings
                 work.start_soon(keep_up, self.usage_history.run, str(settings.state_dir))
+                work.start_soon(keep_up, self._serve_users)
                 if settings.listen_metrics:
                     where = settings.listen_metrics, settings.metrics_token_file
                     work.start_soon(keep_up, serve_metrics, *where, self._respond)
@@ -301,7 +304,26 @@ class Daemon:
     def _follow(self, node: Node, gone: trio.Event) -> None:
         if node.manager is not None:
             self.start_soon(self.events.follow_cluster, node.manager.store, gone)
+            self._has_managed.set()
         self.start_soon(self.registry.tell_swarm, node, gone)
+
+    async def _serve_users(self) -> None:
+        """Serve users.sock from when this node first is a manager; on no other can users sign in.
+
+        Any process may connect, since the dashboard has no privileges and a request needs a token.
+        """
+        await self._has_managed.wait()
+        path = self.settings.users_socket_path
+        listener = unix_listener(path)
+        try:
+            path.chmod(0o666)
+            await serve_local(listener, lambda request: self._gate.respond(request), is_root=False)
+        finally:
+            path.unlink(missing_ok=True)
+
+    @cached_property
+    def _gate(self) -> Gate:
+        return Gate(self, self._router)
 
     # What the API asks.
 

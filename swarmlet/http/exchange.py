@@ -28,6 +28,7 @@ from swarmlet.docker.times import parse_nanoseconds, parse_timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.model import NodeId, Role
+from swarmlet.model.users import Caller
 from swarmlet.streams.tcp import wait_hung_up
 from swarmlet.util.numerals import is_number
 from swarmlet.util.records import dataclass
@@ -178,6 +179,16 @@ class Body:
 
         return Body(receive)
 
+    def checked(self, check: Callable[[], None]) -> Body:
+        """The same body, with *check* called on each piece that has come. It may raise ApiError."""
+
+        async def receive() -> bytes:
+            piece = await self.receive()
+            check()
+            return piece
+
+        return Body(receive, self._stream)
+
     async def pieces(self, first: bytes = b"") -> AsyncGenerator[bytes]:
         """Yield what is left of it, after *first*, which was read ahead."""
         if first:
@@ -241,6 +252,7 @@ class Request:
     peer: Peer | None = None  # None: the node's own socket
     address: str = ""  # of the client, where that is asked for
     lines: Headers = ()  # the headers as they were written: in their case, and twice if they were
+    caller: Caller | None = None  # None: the daemon itself asks, or a worker
 
     def is_before(self, major: int, minor: int) -> bool:
         """Whether its version of the API is older than that. One without any means the newest."""
@@ -316,21 +328,23 @@ def values_of(headers: Headers, name: str) -> list[str]:
     return [value for found, value in headers if found.lower() == name]
 
 
-async def gathered(answer: Response | Streamed) -> Response:
-    """*answer* in one piece, for a handler that adds to another node's answer."""
+async def gathered(answer: Response | Streamed, bytes_max: float = math.inf) -> Response:
+    """*answer* in one piece, for a handler that changes another's answer. Raises ApiError."""
     if isinstance(answer, Response):
         return answer
-    pieces: list[bytes] = []
+    body = bytearray()
 
     async def send(piece: bytes) -> None:
-        pieces.append(piece)
+        body.extend(piece)
+        if len(body) > bytes_max:
+            raise ApiError(400, f"the answer is over {bytes_max} bytes; ask for less with filters")
 
     try:
         await answer.produce(send)
     finally:
         if answer.close is not None:
             await answer.close()
-    return Response(answer.status, b"".join(pieces), answer.headers)
+    return Response(answer.status, bytes(body), answer.headers)
 
 
 class RawStream(trio.abc.HalfCloseableStream):

@@ -11,6 +11,7 @@ import grp
 import ipaddress
 import logging
 import os
+import pwd
 import re
 import socket
 import ssl
@@ -19,7 +20,7 @@ import struct
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final
 
@@ -44,6 +45,7 @@ from swarmlet.http.serving import (
     serve_stream,
 )
 from swarmlet.model import Role
+from swarmlet.model.users import Caller, UserRole, Via
 from swarmlet.streams.addresses import is_loopback, without_port
 from swarmlet.streams.tcp import accept_all, keep_alive
 from swarmlet.streams.tls import TlsStream, tls_error_of
@@ -66,6 +68,8 @@ PLAIN_HTTP = (
 TLS_HANDSHAKE = b"\x16"
 #: From the connection to the end of the TLS handshake.
 HANDSHAKE_SECONDS = 10.0
+#: For the name of a Unix user.
+LOOKUP_SECONDS = 1.0
 #: The value of SO_PEERCRED (unix(7)): pid, uid, gid.
 CREDENTIALS: Final = struct.Struct("3i")
 #: Where Kubernetes' port-forward asks for a connection to a container's port.
@@ -87,8 +91,13 @@ async def serve_unix(
         _remove(path)
 
 
-async def serve_local(listener: trio.SocketListener, respond: Respond) -> None:
-    """Serve the clients of a Unix socket until cancelled; then it is closed."""
+async def serve_local(
+    listener: trio.SocketListener, respond: Respond, *, is_root: bool = True
+) -> None:
+    """Serve the clients of a Unix socket until cancelled; then it is closed.
+
+    With *is_root*, whoever can connect is an admin. Otherwise *respond* finds out who calls.
+    """
     clients, entrance = Clients(), Entrance()
 
     async def serve(stream: trio.SocketStream) -> None:
@@ -97,11 +106,27 @@ async def serve_local(listener: trio.SocketListener, respond: Respond) -> None:
         )
         pid, uid, _ = CREDENTIALS.unpack(credentials)
         await entrance.wait_turn(pid)
-        await _serve_client(
-            clients, f"uid {uid}", stream, respond, has_tunnels=True, may_pause=True
-        )
+
+        async def as_admin(request: Request) -> Answer:
+            # Only changes are recorded with a name, and to look one up may ask a directory server.
+            name = await _name_of(uid) if request.method != "GET" else f"uid {uid}"
+            return await respond(replace(request, caller=Caller(name, UserRole.ADMIN, Via.SOCKET)))
+
+        answer = as_admin if is_root else respond
+        await _serve_client(clients, f"uid {uid}", stream, answer, has_tunnels=True, may_pause=True)
 
     await _accept_forever(listener, serve)
+
+
+async def _name_of(uid: int) -> str:
+    if uid == 0:
+        return "root"
+    with trio.move_on_after(LOOKUP_SECONDS), suppress(KeyError):
+        return (await trio.to_thread.run_sync(_account_of, uid, abandon_on_cancel=True)).pw_name
+    return f"uid {uid}"
+
+
+_account_of = lru_cache(maxsize=64)(pwd.getpwuid)
 
 
 async def serve_tcp(

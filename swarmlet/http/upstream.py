@@ -20,6 +20,8 @@ from swarmlet.util.records import dataclass
 
 #: The header of a forwarded request: the id of the node that forwarded it.
 FORWARDED = "swarmlet-forwarded"
+#: Another one, with the caller of the request (api/http/callers.py).
+CALLER = "swarmlet-caller"
 
 #: What a call may take: three for a connection, one itself, one for the leader to ask a majority,
 #: and some for a packet that is lost.
@@ -38,6 +40,7 @@ HOP_HEADERS = {
     "transfer-encoding",
     "upgrade",
     FORWARDED,
+    CALLER,
 }
 
 

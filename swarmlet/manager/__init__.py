@@ -47,7 +47,7 @@ What always holds
 The map
     what users ask    control.py checks it, writer.py writes it once, errors.py says why not;
                       kinds.py is the table of simple kinds (secrets, imagetags, attachments);
-                      networks, imagepins, autolock, lookup
+                      networks, imagepins, autolock, lookup, users; history records it
     orchestration     orchestrator slots jobs updater updateorder losthosts reaper autoscaling
     scheduling        scheduler filters ranking constraints bindings stickynodes imageplatforms
     volumes           replication volumecopies volumeoptions volumerequests; plain ones: volumemoves

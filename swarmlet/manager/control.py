@@ -38,6 +38,7 @@ from swarmlet.identity.rotation import RotationRefused
 from swarmlet.manager import (
     autolock,
     bindings,
+    history,
     kinds,
     levels,
     networks,
@@ -57,7 +58,7 @@ from swarmlet.manager.encryption import (
     is_first_key_awaited,
     may_yet_encrypt,
 )
-from swarmlet.manager.errors import BadRequest, Conflicting, NoPreviousSpec, NoSuchImage, TooLarge
+from swarmlet.manager.errors import BadRequest, Conflicting, NoSuchImage, TooLarge
 from swarmlet.manager.gossipkeys import revoked, rotated
 from swarmlet.manager.hostconflicts import port_faults, usable_host
 from swarmlet.manager.imagepins import (
@@ -72,7 +73,7 @@ from swarmlet.manager.imagepins import (
 from swarmlet.manager.leadership import Leadership, new_gossip_key
 from swarmlet.manager.lookup import check_version, cluster_of, find_row, refuse_taken_name
 from swarmlet.manager.view import View
-from swarmlet.manager.writer import Unchanged, Writer
+from swarmlet.manager.writer import Recorder, Unchanged, Writer
 from swarmlet.model import (
     Binding,
     Cluster,
@@ -131,10 +132,10 @@ class Control:
     def view(self) -> View:
         return self._leadership.view
 
-    def asked_by(self, request: str) -> Control:
+    def asked_by(self, request: str, record: Recorder | None = None) -> Control:
         """This control for the one change that *request* asks for: it is made once."""
         asked = copy.copy(self)
-        asked._writer = Writer(self._leadership, request)
+        asked._writer = Writer(self._leadership, request, record)
         asked.warnings = []
         return asked
 
@@ -220,6 +221,7 @@ class Control:
         *,
         version: int,
         rollback: bool = False,
+        revision: int = 0,
         autoscaled: bool = False,
         if_changed: bool = False,
         registry_auth: str = "",
@@ -229,11 +231,16 @@ class Control:
     ) -> Service:
         """Replace the spec of *service*; *rollback* goes back to the one before instead.
 
+        With a *revision* of its history, *spec* is that one's, and the rollback goes there.
         *registry_auth* takes the place of the one that it has; "" keeps that.
         """
         known: Service | None = self._leadership.store.state.services.get(service)
         lacking: list[str] = []
-        if not rollback:
+        if autoscaled:
+            self._writer.skip_history()
+        if revision:  # its image may be gone by now
+            await self._pinned(spec, login_of(known, spec.task), ask_registry=ask_registry)
+        elif not rollback:
             self._check(spec)
             auth = registry_auth or login_of(known, spec.task)
             # An image that it awaits already does not hinder a change of something else.
@@ -245,9 +252,7 @@ class Control:
             check_version(current, version)
             now = self._leadership.now()
             if rollback:
-                if current.previous_spec is None:
-                    raise NoPreviousSpec(current.spec.name)
-                wanted: ServiceSpec = current.previous_spec
+                wanted = history.spec_before(state, current, revision)
                 phase, message = UpdatePhase.ROLLBACK_STARTED, "manually requested rollback"
             else:
                 check_same_kind(current, spec)

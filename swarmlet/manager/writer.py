@@ -9,7 +9,7 @@ so that nothing is ever written for that alone.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from swarmlet.cluster.state import CHANGE_BYTES_MAX, ClusterState, Draft
 from swarmlet.cluster.store import ChangeConflict, ChangeTooLarge, NotLeader, OutcomeUnknown
@@ -24,6 +24,7 @@ from swarmlet.manager.errors import (
 )
 from swarmlet.manager.leadership import Leadership
 from swarmlet.model import Request, Table
+from swarmlet.model.objects import SINCE
 
 #: How often a writer that was not first computes its change again.
 ATTEMPTS_MAX = 5
@@ -32,6 +33,9 @@ REQUESTS_MAX: Final = 1000
 REQUEST_LIFE: Final = 900.0
 #: Requests that one change forgets: it must fit into an entry.
 FORGOTTEN_MAX: Final = 8
+
+#: Gets the draft of a user's change and the time, and adds the entries of the history to it.
+Recorder: TypeAlias = Callable[[Draft, float], None]
 
 
 class Unchanged(Exception):
@@ -44,9 +48,16 @@ class Unchanged(Exception):
 class Writer:
     """Writes in one term of leadership; with a *request*, the one change that it asks for."""
 
-    def __init__(self, leadership: Leadership, request: str = "") -> None:
+    def __init__(
+        self, leadership: Leadership, request: str = "", record: Recorder | None = None
+    ) -> None:
         self._leadership = leadership
         self._request = request
+        self._record = record
+
+    def skip_history(self) -> None:
+        """The change is a program's reaction to load, and nothing that a user has decided."""
+        self._record = None
 
     def find_made(self, *, repeated: bool, after: int = 0) -> str | None:
         """Return what an earlier try of the request made, None if there was none.
@@ -89,6 +100,8 @@ class Writer:
                     result = write(state, draft)
                     levels.check_tables(state, draft)
                     self._check_room(draft)
+                    if self._record and levels.has(state, SINCE[Table.HISTORY]):
+                        self._record(draft, leadership.now())
                     if self._request:
                         self._remember(state, draft, result)
                     return result, await leadership.commit(draft, bytes_max=bytes_max)

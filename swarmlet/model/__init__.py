@@ -11,6 +11,7 @@ Pure, and nothing of ours below it: every other package may speak these words.
     localvolumes.py devices.py secretenv.py     what a task's containers are given
     replicatedvolumes.py                        their options, and what nodes report of copies
     backups.py                                  the rules of the backup schedule
+    users.py                                    roles, callers, and rules for names and passwords
     schedules.py identifiers.py                 cron schedules, and the ids of objects
 
 The records are stored and sent as they are (swarmlet.util.codec), so they live by two rules: a
@@ -26,6 +27,7 @@ from swarmlet.model.objects import (
     AcmeOrder,
     Alert,
     AlertState,
+    ApiToken,
     BackupResult,
     BackupSchedule,
     Binding,
@@ -34,12 +36,15 @@ from swarmlet.model.objects import (
     Config,
     ContainerEndpoint,
     Desired,
+    Difference,
     Endpoint,
     FloatingIp,
     GossipKey,
+    HistoryEntry,
     HostCertificate,
     ImageTag,
     Incident,
+    Invitation,
     IssuerKey,
     Issuers,
     JoinToken,
@@ -64,6 +69,7 @@ from swarmlet.model.objects import (
     TaskId,
     UpdatePhase,
     UpdateStatus,
+    User,
     VirtualAddress,
     binding_id,
     endpoint_id,
@@ -154,6 +160,7 @@ __all__ = [
     "AcmeOrder",
     "Alert",
     "AlertState",
+    "ApiToken",
     "Autoscale",
     "Availability",
     "BackupResult",
@@ -167,6 +174,7 @@ __all__ = [
     "ContainerEndpoint",
     "ContainerTemplate",
     "Desired",
+    "Difference",
     "End",
     "Endpoint",
     "EndpointMode",
@@ -178,11 +186,13 @@ __all__ = [
     "GlobalJob",
     "GossipKey",
     "Healthcheck",
+    "HistoryEntry",
     "Hook",
     "HostCertificate",
     "ImageTag",
     "Incident",
     "InnerPort",
+    "Invitation",
     "IssuerKey",
     "Issuers",
     "JoinToken",
@@ -235,6 +245,7 @@ __all__ = [
     "UpdateOrder",
     "UpdatePhase",
     "UpdateStatus",
+    "User",
     "VirtualAddress",
     "binding_id",
     "endpoint_id",

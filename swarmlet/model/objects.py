@@ -28,6 +28,7 @@ from swarmlet.model.specs import (
     TaskTemplate,
 )
 from swarmlet.model.status import TaskState
+from swarmlet.model.users import UserRole
 from swarmlet.util.records import dataclass
 
 ClusterId = NewType("ClusterId", str)
@@ -60,6 +61,9 @@ class Table(enum.StrEnum):
     CERTIFICATE = "certificate"
     ISSUER_KEY = "issuer_key"
     ALERT = "alert"
+    USER = "user"
+    INVITATION = "invitation"
+    HISTORY = "history"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -73,6 +77,9 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.CERTIFICATE: 25,
     Table.ISSUER_KEY: 25,
     Table.ALERT: 25,
+    Table.USER: 25,
+    Table.INVITATION: 25,
+    Table.HISTORY: 25,
 }
 
 
@@ -800,6 +807,80 @@ class Alert:
     state: AlertState = AlertState()  # written by the leader (daemon/alerting.py)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApiToken:
+    name: str
+    digest: str = field(repr=False)  # SHA-256 of the token
+    created_at: float = 0.0
+    expires_at: float = 0.0  # 0: never
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class User:
+    """A person or a program that may use the API from the network. Only managers have it."""
+
+    table: ClassVar[Table] = Table.USER
+
+    id: str  # the name
+    role: UserRole
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    password_hash: str = field(default="", repr=False)  # a PHC string; "": tokens only
+    session_key: bytes = field(default=b"", repr=False)  # signs sessions; another one ends them
+    tokens: tuple[ApiToken, ...] = ()
+    #: The ids of sessions that were signed out, each with the time until which that matters.
+    signed_out: Mapping[str, float] = frozendict()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Invitation:
+    """Lets whoever has its token create one user with this role."""
+
+    table: ClassVar[Table] = Table.INVITATION
+
+    id: str  # SHA-256 of the token
+    role: UserRole
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    expires_at: float = 0.0
+    by: str = ""  # the admin who made it; "": root
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """A field before and after a change, redacted. "": it had or has no value."""
+
+    field: str
+    old: str
+    new: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HistoryEntry:
+    """What a user has done to one object (manager/history.py)."""
+
+    table: ClassVar[Table] = Table.HISTORY
+
+    id: str  # a number that counts up
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    by: str = ""  # this and the next two are the Caller's
+    via: str = ""
+    detail: str = ""
+    action: str = ""  # create, update, rollback or remove
+    kind: str = ""  # the object's table
+    object_id: str = ""
+    name: str = ""
+    differences: tuple[Difference, ...] = ()
+    omitted: int = 0  # further differences
+    revision: int = 0  # counts the changes of one service
+    #: That service's spec after the change, packed, for a rollback. The API never shows it.
+    spec: bytes = field(default=b"", repr=False)
+
+
 Object: TypeAlias = (
     Cluster
     | Node
@@ -820,5 +901,8 @@ Object: TypeAlias = (
     | IssuerKey
     | HostCertificate
     | ReplicatedVolume
+    | User
+    | Invitation
+    | HistoryEntry
     | Alert
 )

@@ -67,15 +67,15 @@ NAMES = {H1: "h1", H2: "h2", H3: "h3"}
 class Asked:
     """The Control of one request: its change is remembered."""
 
-    def __init__(self, cluster: FakeCluster, request: str) -> None:
-        self._cluster, self._request = cluster, request
+    def __init__(self, cluster: FakeCluster, request: str, record: Any) -> None:
+        self._cluster, self._request, self._record = cluster, request, record
 
     def find_made(self, *, repeated: bool, after: int = 0) -> str | None:
         found = self._cluster.state.find(Table.REQUEST, self._request)
         return found.made if found is not None else None
 
     def __getattr__(self, name: str) -> Any:
-        self._cluster.request = self._request
+        self._cluster.request, self._cluster.record = self._request, self._record
         return getattr(self._cluster, name)
 
 
@@ -88,6 +88,7 @@ class FakeCluster:
         self.explanations: dict[TaskId, str] = {}
         self.hosts: Mapping[NodeId, HostView] = {}
         self.request = ""
+        self.record: Any = None
         self.warnings: list[str] = []
         #: images that no node has: their tasks are rejected
         self.bad_images: set[str] = set()
@@ -125,6 +126,9 @@ class FakeCluster:
         return f"{next(self._ids):x}".ljust(25, "z")
 
     def commit(self, draft: Draft, made: str = "") -> None:
+        if self.record:
+            self.record(draft, NOW)
+            self.record = None
         if self.request:
             draft.put(Request(id=self.request, made=made, created_at=NOW))
             self.request = ""
@@ -167,8 +171,8 @@ class FakeCluster:
             now=NOW,
         )
 
-    def asked_by(self, request: str) -> Any:
-        return Asked(self, request) if request else self
+    def asked_by(self, request: str, record: Any = None) -> Any:
+        return Asked(self, request, record) if request or record else self
 
     def find_made(self, *, repeated: bool, after: int = 0) -> str | None:
         return None  # no request is named
@@ -233,7 +237,7 @@ class FakeCluster:
         if row.version != version:
             raise OutOfSequence("service", version, row.version)
         check_service(spec)
-        spec = row.previous_spec if rollback and row.previous_spec else self._resolve(spec)
+        spec = spec if rollback else self._resolve(spec)
         changed = spec.task != row.spec.task
         draft = Draft(self.state)
         if changed:

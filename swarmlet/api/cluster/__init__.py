@@ -6,6 +6,7 @@ The map (routes.py collects the routes)
     nodes.py networks.py services.py tasks.py   as their names say
     resources.py        Docker's five calls for any named kind; secrets.py has secrets and configs
     watch.py            waits until objects of some kinds change
+    history.py          what users have changed; differences.py describes a change for it
     taskhistory.py      the rows of `service ps`: earlier containers, and the next start
     logs.py             a service's logs: nodelogs.py fetches them, logmerge.py merges them by time
     volumes.py          the volumes of services, and the nodes that have them

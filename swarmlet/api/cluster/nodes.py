@@ -27,7 +27,9 @@ from swarmlet.http.exchange import (
     json_response,
     with_warning,
 )
+from swarmlet.manager.lookup import check_version
 from swarmlet.model import Node, NodeId
+lazy from swarmlet.api.users.operators import with_availability
 
 FILTERS = ("id", "label", "membership", "name", "node.label", "role")
 VALUES = {"membership": "accepted|pending", "role": "manager|worker"}
@@ -60,6 +62,9 @@ async def update_node(call: Call) -> None:
     node = find_node(call.view.state, call.params["id"])
     query = call.request.query
     witness = query.flag("witness") if query.text("witness") else None
+    if not call.is_by_admin:
+        check_version(node, version)
+        spec = with_availability(node.spec, spec, witness=witness)
     await call.control.update_node(node.id, spec, version=version, witness=witness)
 
 

@@ -8,6 +8,7 @@ from swarmlet.api.cluster import (
     containerlookup,
     dryrun,
     floatingips,
+    history,
     imagetags,
     logs,
     nodes,
@@ -46,4 +47,5 @@ ROUTES: tuple[Route, ...] = (
     *logs.ROUTES,
     *containerlookup.ROUTES,
     *watch.ROUTES,
+    *history.ROUTES,
 )

@@ -15,7 +15,7 @@ from swarmlet.agent.templates import has_templates
 from swarmlet.agent.validation import check_asked
 from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.mountchecks import check_mounts, check_replicated
-from swarmlet.api.cluster.redaction import mask_service
+from swarmlet.api.cluster.redaction import MASK, mask_service
 from swarmlet.api.cluster.volumes import write_bindings, write_waiting
 from swarmlet.api.convert.service import (
     discarded_of_service,
@@ -42,12 +42,13 @@ from swarmlet.docker.times import timestamp
 from swarmlet.engine.names import generate
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
-from swarmlet.manager import volumeoptions
+from swarmlet.manager import history, volumeoptions
 from swarmlet.manager.bindings import Bindings
 from swarmlet.manager.constraints import may_start
-from swarmlet.manager.errors import NoPreviousSpec, SpecError
+from swarmlet.manager.errors import SpecError
 from swarmlet.manager.hostconflicts import name_of, port_faults
 from swarmlet.manager.imagepins import Pinned, images_in, login_of, pin, with_images
+from swarmlet.manager.lookup import check_version
 from swarmlet.manager.slots import tried_again_at
 from swarmlet.manager.stickynodes import has_home
 from swarmlet.manager.view import View, is_wanted
@@ -65,6 +66,8 @@ from swarmlet.model import (
     UpdatePhase,
 )
 from swarmlet.model.localvolumes import has_replicated_volumes, is_replaced_when_lost
+from swarmlet.util.numerals import is_number
+lazy from swarmlet.api.users.operators import scaled_or_restarted
 lazy from swarmlet.images.credentials import decode_credentials_untrusted
 
 # A job that waits for its schedule. Docker has no such state.
@@ -207,16 +210,18 @@ async def update_service(call: Call) -> Sequence[str]:
     version = query.number("version", -1)
     if version < 0:
         raise ApiError(400, "version: the version of the service that you changed is missing")
-    rollback = query.text("rollback")
-    if rollback not in ("", "none", "previous"):  # Docker's client says "none" from 29 on
-        raise ApiError(400, f"rollback: {rollback[:60]!r} is neither 'previous' nor 'none'")
-    is_rollback, warnings = rollback == "previous", list[str]()
+    is_rollback, revision = _rollback_of(query.text("rollback"))
+    warnings = list[str]()
     if is_rollback:
-        if service.previous_spec is None:
-            raise NoPreviousSpec(service.spec.name)
-        spec = service.previous_spec
+        spec = history.spec_before(call.view.state, service, revision)
+    elif not call.is_by_admin:
+        check_version(service, version)  # else what another has changed would look forbidden
+        spec = scaled_or_restarted(service.spec, body)
+        await check_spec(spec)
+        spec, warnings = await _before_replacing(call, spec, service)
     else:
         spec = read_service_spec(body, service.spec)
+        _refuse_redacted(call, spec, service.spec)
         if _drops_swap(call):
             spec = with_swap_of(service.spec, spec)
         spec = with_wording(spec, body, service.spec)
@@ -232,7 +237,9 @@ async def update_service(call: Call) -> Sequence[str]:
         _in_range(spec),
         version=version,
         rollback=is_rollback,
-        autoscaled=query.flag("autoscaled"),  # ours, for the gateway of functions
+        revision=revision,
+        autoscaled=call.is_by_admin
+        and query.flag("autoscaled"),  # ours, for the gateway of functions
         if_changed=query.flag("ifChanged"),  # ours, for `stack deploy`
         registry_auth=_registry_auth(call),
         ask_registry=_asks_registry(call, spec, login_of(service, spec.task)),
@@ -246,6 +253,22 @@ async def update_service(call: Call) -> Sequence[str]:
             f"to end that, run `swarmlet service update --autoscale-max 0 {spec.name}`"
         )
     return warnings
+
+
+def _rollback_of(text: str) -> tuple[bool, int]:
+    """Whether it is a rollback, and to which revision of the history; 0 for the previous spec."""
+    if text in ("", "none", "previous"):  # Docker's client says "none" from 29 on
+        return text == "previous", 0
+    if not is_number(text) or not int(text):
+        raise ApiError(400, f"rollback: {text[:60]!r} is not 'previous', 'none' or a revision")
+    return True, int(text)
+
+
+def _refuse_redacted(call: Call, spec: ServiceSpec, current: ServiceSpec) -> None:
+    """A user who has just become an admin may still hold the spec that an operator is shown."""
+    is_user = call.request.caller is not None and call.request.caller.user
+    if is_user and repr(spec).count(MASK) > repr(current).count(MASK):
+        raise ApiError(400, f"the spec has redacted values ({MASK}); read the service again")
 
 
 async def _before_replacing(
@@ -331,7 +354,7 @@ def _asks_registry(call: Call, spec: ServiceSpec, stored_login: str = "") -> boo
 def _registry_auth(call: Call) -> str:
     """`--with-registry-auth`: what the nodes may show to the image's registry; "" for nothing."""
     header = call.request.headers.get("x-registry-auth", "")
-    if not header:
+    if not header or not call.is_by_admin:
         return ""
     if len(header) > REGISTRY_AUTH_CHARACTERS_MAX:
         raise ApiError(400, f"X-Registry-Auth: longer than {REGISTRY_AUTH_CHARACTERS_MAX}")

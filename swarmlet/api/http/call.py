@@ -15,8 +15,10 @@ from swarmlet.api.containers.projects import Projects
 from swarmlet.api.http.rights import Right
 from swarmlet.http.exchange import REQUEST_HEADER, Answer, Request
 from swarmlet.manager.errors import Unavailable
+from swarmlet.model.users import UserRole
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.util.records import dataclass
+lazy from swarmlet.api.cluster.differences import recorder
 
 if TYPE_CHECKING:
     from swarmlet.manager.view import View
@@ -59,7 +61,14 @@ class Call:
             raise Unavailable(f"The swarm does not have a leader; {self.node.status.error}")
         if control is None:
             raise Unavailable("this node does not lead the swarm now; try again in a moment")
-        return control.asked_by(self.request.headers.get(REQUEST_HEADER, ""))
+        request = self.request
+        record = recorder(request.caller) if request.caller and request.method != "GET" else None
+        return control.asked_by(request.headers.get(REQUEST_HEADER, ""), record)
+
+    @property
+    def is_by_admin(self) -> bool:
+        """Root at the node's socket is one, and so is the daemon itself."""
+        return self.request.caller is None or self.request.caller.role is UserRole.ADMIN
 
     @property
     def view(self) -> View:

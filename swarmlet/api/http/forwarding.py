@@ -14,6 +14,7 @@ from typing import Any
 import trio
 
 from swarmlet.api.backend import ELECTION_SECONDS, LocalNode, LocalState, LocalStatus
+from swarmlet.api.http.callers import write_caller
 from swarmlet.api.http.idempotency import Tries
 from swarmlet.http.exchange import (
     WHOLE_BYTES_MAX,
@@ -209,6 +210,7 @@ async def _ask(
     headers: Headers = (
         *end_to_end(tuple(request.headers.items())),
         (FORWARDED, str(node.status.node_id)),
+        *write_caller(request.caller),
     )
     try:
         with trio.fail_after(time_limit) as scope:

@@ -18,16 +18,22 @@ node's to its own socket only, and asks again, with the right of the cluster's h
 
 Calls come from other nodes over mTLS with a role that is the least of certificate and store.
 They are answered or refused and never handed on: so no call can go in circles.
+
+Before that, authorize() compares the caller's role with the one that ROLES gives the route. A
+route that is not listed there is for admins alone. What viewers and operators are shown is
+redacted (api/users/gate.py), and operators.py there limits what an operator's update changes.
 """
 
 from __future__ import annotations
 
 import enum
-from typing import TypeAlias
+from collections.abc import Mapping
+from typing import Final, TypeAlias
 
 from swarmlet.api.backend import LocalState, LocalStatus
-from swarmlet.http.exchange import Peer
+from swarmlet.http.exchange import Peer, Request
 from swarmlet.model import Role
+from swarmlet.model.users import UserRole
 from swarmlet.util.records import dataclass
 
 
@@ -63,6 +69,68 @@ class Refuse:
 
 
 Decision: TypeAlias = Serve | Forward | Refuse
+
+
+_FOR_VIEWERS: Final = """
+    /_ping /version /info /events /metrics /system/df /plugins
+    /nodes /nodes/{id} /services /services/{id} /services/{id}/logs
+    /tasks /tasks/{id} /tasks/{id}/logs /secrets /secrets/{id} /configs /configs/{id}
+    /networks /networks/ /networks/{id...} /volumes /volumes/{name...}
+    /containers/json /containers/{id...}/json /containers/{id}/logs /containers/{id}/stats
+    /images/json /images/{name...}/json
+    /swarmlet/status /swarmlet/usage /swarmlet/stats /swarmlet/history /swarmlet/watch
+    /swarmlet/cluster /swarmlet/members /swarmlet/gossip /swarmlet/gossip/settings /swarmlet/raft
+    /swarmlet/epoch /swarmlet/encryption /swarmlet/containers/{id} /swarmlet/backup/schedule
+    /swarmlet/volumes /swarmlet/bindings /swarmlet/nodes/volumes
+    /swarmlet/nodes/{node}/volumes/{name}
+    /swarmlet/replicated-volumes /swarmlet/replicated-volumes/{name}
+    /swarmlet/floating-ips /swarmlet/floating-ips/{address}
+    /swarmlet/routes /swarmlet/proxies/{name} /swarmlet/certificates /swarmlet/ingress/ca
+    /swarmlet/registry /swarmlet/registry/{name...} /swarmlet/alerts /swarmlet/alerts/{name}
+"""
+#: The least role for each route that is not for admins alone.
+ROLES: Final[Mapping[str, UserRole]] = frozendict(
+    {
+        **{f"GET {pattern}": UserRole.VIEWER for pattern in _FOR_VIEWERS.split()},
+        "POST /services/{id}/update": UserRole.OPERATOR,
+        "POST /nodes/{id}/update": UserRole.OPERATOR,
+        "POST /containers/{id}/restart": UserRole.OPERATOR,
+        "POST /swarmlet/alerts/{name}/silence": UserRole.OPERATOR,
+        "DELETE /swarmlet/alerts/{name}/silence": UserRole.OPERATOR,
+    }
+)
+#: With this flag in its query a route shows secrets, and is for admins alone.
+SECRET_FLAGS: Final = frozendict({"GET /swarmlet/routes": "secrets"})
+#: Every user may call these with their own name.
+SELF_SERVICE: Final = frozenset(
+    {
+        "GET /swarmlet/users/{name}",
+        "POST /swarmlet/users/{name}/password",
+        "GET /swarmlet/users/{name}/tokens",
+        "POST /swarmlet/users/{name}/tokens",
+        "DELETE /swarmlet/users/{name}/tokens/{token}",
+        "DELETE /swarmlet/users/{name}/sessions/{id}",
+    }
+)
+#: The invitation is the proof, and the handler checks it.
+WITHOUT_SIGN_IN: Final = "POST /swarmlet/invitations/accept"
+
+
+def authorize(request: Request, route: str, params: Mapping[str, str]) -> Refuse | None:
+    """Refuse *request* unless its caller's role allows *route*, which is `METHOD PATTERN`."""
+    caller = request.caller
+    if caller is None or caller.role is UserRole.ADMIN or route == WITHOUT_SIGN_IN:
+        return None
+    if caller.role is None:
+        return Refuse(401, "sign in first")
+    needed = ROLES.get(route, UserRole.ADMIN)
+    if route in SELF_SERVICE and params["name"] == caller.user:
+        needed = UserRole.VIEWER
+    if route in SECRET_FLAGS and request.query.flag(SECRET_FLAGS[route]):
+        needed = UserRole.ADMIN
+    if caller.role.includes(needed):
+        return None
+    return Refuse(403, f"this needs the role {needed}; {caller.name} has the role {caller.role}")
 
 
 def decide(

@@ -28,10 +28,11 @@ from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.exectable import ExecTable
 from swarmlet.api.containers.projects import Projects
 from swarmlet.api.http.call import ENDS, Call, Handler, OnAnyManager, Route
+from swarmlet.api.http.callers import with_caller
 from swarmlet.api.http.dockerwording import in_dockers_words
 from swarmlet.api.http.forwarding import forward
 from swarmlet.api.http.idempotency import Once, Tries
-from swarmlet.api.http.rights import Forward, Refuse, Right, Serve, decide
+from swarmlet.api.http.rights import Forward, Refuse, Right, Serve, authorize, decide
 from swarmlet.engine.errors import LocalError, Taken
 from swarmlet.http.exchange import (
     Answer,
@@ -147,6 +148,9 @@ class Router:
             # As Docker, for any path. Without headers of CORS it allows a web page nothing.
             return Response(200, b"", ())
         route, params = self.find(request.method, request.path)
+        request = with_caller(request, self._node.status.name)
+        if refusal := authorize(request, f"{route.method} {route.pattern}", params):
+            raise ApiError(refusal.status, refusal.message)
         call = Call(request, self._node, params, self._execs, projects=self._projects)
         return await answer_as(call, route.right, route.handler)
 

@@ -1,0 +1,198 @@
+"""/swarmlet/users and /swarmlet/invitations. Sessions are the gate's own (gate.py).
+
+GET    /swarmlet/users                          [{"Name", "Role", "HasPassword", "Tokens", ...}]
+POST   /swarmlet/users                          {"Name", "Role", "Password"}
+GET    /swarmlet/users/{name}
+POST   /swarmlet/users/{name}/update            {"Role"}
+POST   /swarmlet/users/{name}/password          {"Password"}, and for one's own "CurrentPassword"
+DELETE /swarmlet/users/{name}
+GET    /swarmlet/users/{name}/tokens            [{"Name", "CreatedAt", "ExpiresAt"}]
+POST   /swarmlet/users/{name}/tokens            {"Name", "TTL": nanoseconds} -> the same and "Token"
+DELETE /swarmlet/users/{name}/tokens/{token}
+DELETE /swarmlet/users/{name}/sessions/{id}     what the gate asks of the leader at a sign-out
+POST   /swarmlet/invitations                    {"Role"} -> {"Token", "ExpiresAt"}
+POST   /swarmlet/invitations/accept             {"Token", "Name", "Password"} -> as a sign-in
+
+A user without a password can only use API tokens. Calls that answer with a token are not repeated
+after the loss of a leader, because the token would have to be stored for that.
+"""
+
+from __future__ import annotations
+
+import secrets
+from functools import partial
+from typing import Any, Final
+
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.idempotency import Once
+from swarmlet.api.http.rights import Right
+from swarmlet.api.users import credentials, passwords
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, Response, json_response
+from swarmlet.manager import users
+from swarmlet.model import ApiToken, Invitation, Table, User
+from swarmlet.model.users import UserRole, check_name, check_password
+
+INVITATION_SECONDS: Final = 24 * 3600.0
+TOKEN_SECONDS_MAX: Final = 10 * 365 * 86400.0
+
+_new_key = partial(secrets.token_bytes, 32)
+
+
+def _write_user(user: User) -> dict[str, Any]:
+    return {
+        "Name": user.id,
+        "Role": str(user.role),
+        "HasPassword": bool(user.password_hash),
+        "Tokens": [_write_token(token) for token in user.tokens],
+        "CreatedAt": timestamp(user.created_at),
+        "UpdatedAt": timestamp(user.updated_at),
+    }
+
+
+def _write_token(token: ApiToken) -> dict[str, Any]:
+    return {
+        "Name": token.name,
+        "CreatedAt": timestamp(token.created_at),
+        "ExpiresAt": timestamp(token.expires_at) if token.expires_at else None,
+    }
+
+
+def _user_in(call: Call) -> User:
+    return users.find(call.view.state, call.params["name"])
+
+
+def _calling_user(call: Call) -> str:
+    """The user that makes the call; "" at the root socket."""
+    return call.request.caller.user if call.request.caller else ""
+
+
+async def _new_user(name: str, role: UserRole, password: str) -> User:
+    check_name(name)
+    password_hash = await passwords.hash_password(check_password(password)) if password else ""
+    return User(id=name, role=role, password_hash=password_hash, session_key=_new_key())
+
+
+async def list_users(call: Call) -> Answer:
+    rows = call.view.state.rows(Table.USER)
+    return json_response([_write_user(rows[name]) for name in sorted(rows)])
+
+
+async def inspect_user(call: Call) -> Answer:
+    return json_response(_write_user(_user_in(call)))
+
+
+async def create_user(call: Call) -> None:
+    fields = Fields(await call.request.body.json())
+    asked = fields.text("Name"), fields.choice("Role", UserRole, UserRole.VIEWER)
+    password = fields.text("Password")
+    fields.done()
+    await call.control.change(partial(users.create, user=await _new_user(*asked, password)))
+
+
+async def update_user(call: Call) -> None:
+    fields = Fields(await call.request.body.json())
+    (given := fields.field("Role")).filled_text()
+    role = given.choice(UserRole, UserRole.VIEWER)
+    fields.done()
+    name, keep_admin = call.params["name"], bool(_calling_user(call))
+    await call.control.change(partial(users.set_role, name=name, role=role, keep_admin=keep_admin))
+
+
+async def remove_user(call: Call) -> None:
+    name, keep_admin = call.params["name"], bool(_calling_user(call))
+    await call.control.change(partial(users.remove, name=name, keep_admin=keep_admin))
+
+
+async def set_password(call: Call) -> None:
+    fields, user = Fields(await call.request.body.json()), _user_in(call)
+    password, current = check_password(fields.text("Password")), fields.text("CurrentPassword")
+    fields.done()
+    # Whoever finds a browser that is signed in must not be able to keep the account.
+    if _calling_user(call) == user.id and not await passwords.is_right(current, user.password_hash):
+        raise ApiError(403, "the current password is wrong")
+    hashed = await passwords.hash_password(password)
+    step = partial(users.set_password, name=user.id, password_hash=hashed, key=_new_key())
+    await call.control.change(step)
+
+
+async def end_session(call: Call) -> None:
+    name, session = call.params["name"], call.params["id"][:64]
+    # Twice its life, because the clock of the manager that began it may be ahead.
+    until = call.view.now + 2 * credentials.SESSION_SECONDS
+    step = partial(users.sign_out, name=name, session=session, until=until, new_key=_new_key)
+    await call.control.change(step)
+
+
+async def list_tokens(call: Call) -> Answer:
+    return json_response([_write_token(token) for token in _user_in(call).tokens])
+
+
+async def create_token(call: Call) -> Answer:
+    fields = Fields(await call.request.body.json())
+    name, seconds = check_name(fields.text("Name")), fields.seconds("TTL")
+    fields.done()
+    if not 0 <= seconds <= TOKEN_SECONDS_MAX:
+        raise SpecError("TTL", "give up to ten years, or 0 for a token that does not expire")
+    secret, now = credentials.API_TOKEN_PREFIX + secrets.token_hex(32), call.view.now
+    token = ApiToken(
+        name=name,
+        digest=credentials.digest_of(secret),
+        created_at=now,
+        expires_at=now + seconds if seconds else 0.0,
+    )
+    await call.control.change(partial(users.add_token, name=call.params["name"], token=token))
+    return json_response({**_write_token(token), "Token": secret}, 201)
+
+
+async def revoke_token(call: Call) -> None:
+    name, token = call.params["name"], call.params["token"]
+    await call.control.change(partial(users.revoke_token, name=name, token=token))
+
+
+async def invite(call: Call) -> Answer:
+    fields = Fields(await call.request.body.json())
+    role = fields.choice("Role", UserRole, UserRole.VIEWER)
+    fields.done()
+    secret = credentials.INVITATION_PREFIX + secrets.token_hex(32)
+    invitation = Invitation(
+        id=credentials.digest_of(secret),
+        role=role,
+        by=_calling_user(call),
+        expires_at=call.view.now + INVITATION_SECONDS,
+    )
+    await call.control.change(partial(users.invite, invitation=invitation))
+    return json_response({"Token": secret, "ExpiresAt": timestamp(invitation.expires_at)}, 201)
+
+
+async def accept_invitation(call: Call) -> Response:
+    fields = Fields(await call.request.body.json())
+    digest = credentials.digest_of(fields.text("Token"))
+    role = users.find_invitation(call.view, digest).role  # before the costly hash
+    name, password = fields.text("Name"), check_password(fields.text("Password"))
+    fields.done()
+    user = await _new_user(name, role, password)
+    await call.control.change(partial(users.accept, digest=digest, user=user))
+    return json_response(credentials.start_session(user, secrets.token_hex(16), call.view.now), 201)
+
+
+_USER = "/swarmlet/users/{name}"
+ROUTES = tuple(
+    Route(method, pattern, handler, Right.MANAGE)
+    for method, pattern, handler in (
+        ("GET", "/swarmlet/users", list_users),
+        ("POST", "/swarmlet/users", Once(create_user, 201, lambda name: {"Name": name})),
+        ("GET", _USER, inspect_user),
+        ("DELETE", _USER, Once(remove_user, 204)),
+        ("POST", f"{_USER}/update", Once(update_user, 204)),
+        ("POST", f"{_USER}/password", Once(set_password, 204)),
+        ("GET", f"{_USER}/tokens", list_tokens),
+        ("POST", f"{_USER}/tokens", create_token),
+        ("DELETE", f"{_USER}/tokens/{{token}}", Once(revoke_token, 204)),
+        ("DELETE", f"{_USER}/sessions/{{id}}", Once(end_session, 204, idempotent=True)),
+        ("POST", "/swarmlet/invitations", invite),
+        ("POST", "/swarmlet/invitations/accept", accept_invitation),
+    )
+)

@@ -1,0 +1,215 @@
+"""What each role may call, see and change."""
+
+from __future__ import annotations
+
+import copy
+import json
+import re
+
+import pytest
+
+from swarmlet.api.cluster.redaction import MASK, redact, redact_event
+from swarmlet.api.http.call import Route
+from swarmlet.api.http.rights import ROLES, SECRET_FLAGS, SELF_SERVICE, WITHOUT_SIGN_IN, Right
+from swarmlet.api.http.router import Router
+from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
+from swarmlet.http.exchange import Response
+from swarmlet.model import Replicated
+from tests.api.fake import H1, H2
+from tests.api.signedin import Gated
+
+ROUTES = (*EARLY_ROUTES, *(route for load in LATE_ROUTES for route in load()))
+SECRET = "hunter2"
+CONTAINER = {
+    "Image": "app:1",
+    "Env": [f"DB={SECRET}", "FROM_NODE"],
+    "Command": ["sh", "-c", f"run {SECRET}"],
+    "Args": [f"--key={SECRET}"],
+    "Labels": {"upstream": f"https://anna:{SECRET}@db.example.com/x", "Env": "prod"},
+    "Healthcheck": {"Test": ["CMD-SHELL", f"redis-cli -a {SECRET} ping"]},
+    "Mounts": [
+        {
+            "Type": "volume",
+            "Source": "share",
+            "Target": "/share",
+            "VolumeOptions": {
+                "DriverConfig": {
+                    "Options": {"type": "cifs", "device": "//nas/x", "o": f"user={SECRET}"}
+                }
+            },
+        }
+    ],
+}
+SPEC = {
+    "Name": "web",
+    "Labels": {"hook": f"https://example.com/?token={SECRET}"},
+    "TaskTemplate": {
+        "ContainerSpec": CONTAINER,
+        "LogDriver": {"Name": "json-file", "Options": {"max-size": "1m", "tag": SECRET}},
+    },
+    "Mode": {"Replicated": {"Replicas": 2}},
+}
+
+
+def path_of(route, name="x"):
+    return re.sub(r"\{[^}]+\}", name, route.pattern)
+
+
+@pytest.fixture
+async def site(api):
+    assert (await api.call("POST", "/services/create", SPEC)).status == 201
+    return Gated(api)
+
+
+async def test_every_route_with_every_role(api):
+    """Through the gate and the router. Handlers are replaced, so that none has an effect."""
+
+    async def reached(call):
+        return Response(200)
+
+    site = Gated(api)
+    tokens = {role: await site.add(role, role) for role in ("viewer", "operator", "admin")}
+    routes = (*ROUTES, Route("GET", "/added/later", reached, Right.READ))
+    stubs = [Route(route.method, route.pattern, reached, route.right) for route in routes]
+    api.fake.routers = {node: Router(api.fake.nodes[node], stubs) for node in (H1, H2)}
+    site, allowed = Gated(api), {}
+    for role, token in {"nobody": "x", **tokens}.items():
+        allowed[role] = set()
+        for route in routes:
+            reply = await site.ask(token, route.method, path_of(route))
+            if reply.status == 200:
+                allowed[role].add(f"{route.method} {route.pattern}")
+            elif role == "nobody":
+                assert reply.status == 401
+            elif route.method != "HEAD":
+                assert reply.status == 403
+                assert re.match("this needs the role (operator|admin); ", reply.message)
+    assert allowed["nobody"] == {WITHOUT_SIGN_IN}
+    assert allowed["admin"] == {f"{route.method} {route.pattern}" for route in routes}
+    assert allowed["operator"] == {*ROLES, WITHOUT_SIGN_IN}
+    assert {*SELF_SERVICE, *SECRET_FLAGS} <= allowed["admin"]
+    assert allowed["operator"] - allowed["viewer"] >= {"POST /services/{id}/update"}
+    assert {name for name in allowed["viewer"] if not name.startswith("GET ")} == {WITHOUT_SIGN_IN}
+    gives_secrets = re.compile(
+        r"/(archive|export|changes|contents|top|get|attach|exec|build|bundle|attestations|users)\b"
+        r"|/images/.*/history|/swarm$|unlockkey|/tokens|/create|later"
+    )
+    assert [name for name in allowed["operator"] if gives_secrets.search(name)] == []
+    assert (await site.ask(tokens["operator"], "GET", "/swarmlet/routes?secrets=1")).status == 403
+
+
+async def test_viewers_and_operators_see_no_secret_anywhere(site):
+    root, admin = site.root, await site.add("anna", "admin")
+    version = (await root.call("GET", "/services/web")).json["Version"]["Index"]
+    changed = json.loads(json.dumps(SPEC).replace(SECRET, f"{SECRET}b"))
+    await site.ask(admin, "POST", f"/services/web/update?version={version}", changed)
+    await root.call("POST", "/configs/create", {"Name": "web", "Data": "aHVudGVyMg=="})
+    site.fake.run_containers()
+    task = next(one for one in site.fake.cluster.state.tasks.values() if one.node == H1)
+    assert SECRET.encode() in (await site.ask(admin, "GET", "/tasks")).text
+    token, answered = await site.add("otto", "operator"), set()
+    for route in ROUTES:
+        waits = route.pattern in ("/events", "/swarmlet/watch") or "stats" in route.pattern
+        if route.method == "GET" and f"GET {route.pattern}" in ROLES and not waits:
+            for name in ("web", task.id):
+                reply = await site.ask(token, "GET", path_of(route, name), node=H1)
+                assert not re.search(rb"hunter2|aHVudGVy|SWL1", reply.text), route.pattern
+                answered |= {route.pattern} if reply.status == 200 else set()
+    assert {"/tasks/{id}", "/configs/{id}", "/containers/{id...}/json", "/info"} <= answered
+    shown = (await site.ask(token, "GET", "/services/web")).json["PreviousSpec"]["TaskTemplate"]
+    assert shown["ContainerSpec"]["Env"] == [f"DB={MASK}", "FROM_NODE"]
+    assert shown["ContainerSpec"]["Labels"] == {
+        "upstream": f"https://{MASK}@db.example.com/x",
+        "Env": "prod",
+    }
+    assert shown["LogDriver"]["Options"] == {"max-size": "1m", "tag": MASK}
+    assert SECRET.encode() not in (await site.ask(admin, "GET", "/swarmlet/history")).text
+
+
+async def test_a_list_that_is_too_long_for_one_piece_is_redacted_as_well(site):
+    spec = copy.deepcopy(SPEC) | {"Name": "big", "Mode": {"Replicated": {"Replicas": 30}}}
+    spec["TaskTemplate"]["ContainerSpec"]["Env"] = [f"LONG={SECRET * 8000}"]
+    await site.root.call("POST", "/services/create", spec)
+    token = await site.add("vera", "viewer")
+    for node in (H1, H2):
+        reply = await site.ask(token, "GET", "/tasks", node=node)
+        assert (len(reply.json), SECRET.encode() in reply.text) == (32, False)
+
+
+@pytest.mark.parametrize(
+    "text", ['a://u:p"q@h', "a://u:p@q@h/", 'password=\\"', "token=\\", "://\\@", "a://u:ä@h"]
+)
+def test_redacted_text_stays_json_and_is_not_changed_again(text):
+    once = redact({"Text": text, text: [text]})
+    assert MASK in once["Text"]
+    assert redact(once) == once
+
+
+def test_an_event_does_not_tell_the_command_of_an_exec():
+    event = {"Action": f"exec_create: mysql -p{SECRET}", "status": f"exec_create: {SECRET}"}
+    redacted = redact_event(b"\x1e" + json.dumps(event).encode() + b"\n")
+    assert redacted == b'\x1e{"Action":"exec_create","status":"exec_create"}\n'
+
+
+async def update(site, token, change, query=""):
+    service = (await site.ask(token, "GET", "/services/web")).json
+    change(service["Spec"])
+    target = f"/services/web/update?version={service['Version']['Index']}{query}"
+    return await site.ask(token, "POST", target, service["Spec"])
+
+
+def stored(site):
+    (service,) = site.fake.cluster.state.services.values()
+    return service.spec
+
+
+async def test_an_operator_scales_restarts_and_rolls_back_without_writing_a_mask(site):
+    token, before = await site.add("otto", "operator"), stored(site)
+    scaled = await update(site, token, lambda spec: spec["Mode"]["Replicated"].update(Replicas=3))
+    assert scaled.status == 200
+    assert (stored(site).mode, stored(site).task) == (Replicated(3), before.task)
+    await update(site, token, lambda spec: spec["TaskTemplate"].update(ForceUpdate=1))
+    assert stored(site).task.force_update == 1
+    assert MASK not in repr(stored(site))
+    assert (await update(site, token, dict.clear, "&rollback=previous")).status == 200
+    assert (stored(site).task, stored(site).labels) == (before.task, before.labels)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"Image": "evil:1"},
+        {"Env": ["DB=guess", "FROM_NODE"]},
+        {"Env": [f"DB={SECRET}", "FROM_NODE"]},  # a right guess gets the same answer
+        {"Args": []},
+        {"Mounts": [{"Type": "bind", "Source": "/", "Target": "/host"}]},
+    ],
+)
+async def test_an_operator_changes_nothing_else_of_a_service(site, fields):
+    token, before = await site.add("otto", "operator"), stored(site)
+    reply = await update(site, token, lambda s: s["TaskTemplate"]["ContainerSpec"].update(fields))
+    assert (reply.status, "needs the role admin" in reply.message) == (403, True)
+    assert stored(site) == before
+
+
+async def test_a_new_admin_cannot_store_the_spec_that_it_read_as_an_operator(site):
+    token = await site.add("otto", "operator")
+    service = (await site.ask(token, "GET", "/services/web")).json
+    await site.root.call("POST", "/swarmlet/users/otto/update", {"Role": "admin"})
+    target = f"/services/web/update?version={service['Version']['Index']}"
+    assert "redacted" in (await site.ask(token, "POST", target, service["Spec"])).message
+
+
+async def test_an_operator_drains_a_node_and_does_not_promote_it(site):
+    token = await site.add("otto", "operator")
+
+    async def change(fields, query=""):
+        node = (await site.ask(token, "GET", "/nodes/h3")).json
+        target = f"/nodes/h3/update?version={node['Version']['Index']}{query}"
+        return (await site.ask(token, "POST", target, node["Spec"] | fields)).status
+
+    assert await change({"Role": "manager"}) == 403
+    assert await change({"Labels": {"disk": "ssd"}}) == 403
+    assert await change({}, "&witness=1") == 403
+    assert await change({"Availability": "drain"}) == 200
+    assert (await site.ask(token, "GET", "/nodes/h3")).json["Spec"]["Availability"] == "drain"
