@@ -341,13 +341,14 @@ def _update(
     resolution: Mapping[str, Any] | None = None,
     *,
     rollback: bool = False,
+    revision: int | None = None,
     headers: Mapping[str, str] | None = None,
 ) -> None:
     """A *rollback* must not be tried again: it would undo the update that came first."""
     query = {
         **(resolution or {}),
         "version": current["Version"]["Index"],
-        "rollback": "previous" if rollback else None,
+        "rollback": (revision or "previous") if rollback else None,
     }
     answer = app.client.call(
         "POST", f"/services/{current['ID']}/update", current["Spec"], query=query, headers=headers
@@ -400,15 +401,17 @@ def _parse_target(text: str) -> tuple[str, int]:
 @command()
 @_detach
 @_quiet
+@option("--to", type=Between(1), metavar="N", help="Return to this revision of `service history`.")
 @argument("service_", metavar="SERVICE")
 @pass_app
-def rollback(app: App, service_: str, detach: bool, quiet: bool) -> None:
-    """Undo the last update of a service.
+def rollback(app: App, service_: str, to: int | None, detach: bool, quiet: bool) -> None:
+    """Undo the last update of a service, or return to an earlier revision.
 
     swarmlet service rollback web
+    swarmlet service rollback --to 3 web
     """
     current = app.client.get(f"/services/{service_}")
-    _update(app, current, rollback=True)
+    _update(app, current, rollback=True, revision=to)
     print(service_, flush=True)
     if not detach:
         _watch(app, {current["ID"]: current["Spec"]["Name"]}, quiet=quiet, wants_rollback=True)

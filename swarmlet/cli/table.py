@@ -86,6 +86,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         "secret": ("", "Manage secrets"),
         "config": ("", "Manage configs: files for containers"),
         "token": ("", "Manage the tokens with which nodes join"),
+        "user": ("", "Manage users, their roles and their API tokens"),
         "update": (UPDATE, "Change settings of the swarm, or limits of containers"),
         **_KEYS,
         "backup": ("", "Save the swarm to a file, or schedule backups of it and its volumes"),
@@ -122,7 +123,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         "version": (f"{_SYSTEM}:version", "Show the versions of client and daemon"),
         "completion": ("completion:completion", "Print the completion script of bash, zsh or fish"),
         "container": ("", "Manage containers: the commands above, and prune"),
-        "system": ("", "Show disk usage and events, and clean up"),
+        "system": ("", "Show disk usage, events and the history, and clean up"),
     },
 }
 #: Docker's other names of what is above. They work, and are not listed.
@@ -156,11 +157,12 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
         },
     ),
     "system": (
-        "Show disk usage and events of this node, and clean up.",
+        "Show disk usage and events of this node and the history of the swarm, and clean up.",
         {
             "df": ("df:df", "Show disk usage"),
             "dial-stdio": (f"{_SYSTEM}:dial_stdio", "Carry the API, for `docker -H ssh://HOST`"),
             "events": (f"{_LOOK}:events", "Follow the events of this node"),
+            "history": ("history:system", "Show who has changed what in the swarm"),
             "info": (f"{_SYSTEM}:info", "Show this node and its swarm"),
             "prune": (f"{_PRUNE}:prune_system", "Remove unused containers, networks and images"),
         },
@@ -217,7 +219,8 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "inspect": ("service_show:inspect", "Show details of services"),
             "scale": ("service:scale", "Change the number of tasks of services"),
             "update": ("service:update", "Change a service"),
-            "rollback": ("service:rollback", "Undo the last update of a service"),
+            "history": ("history:service", "Show the revisions of a service"),
+            "rollback": ("service:rollback", "Undo the last update, or return to a revision"),
             "rm": ("service:rm", "Remove services"),
         },
     ),
@@ -341,6 +344,17 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
         _payloads("secret"),
     ),
     "config": ("Manage configs: files that the swarm keeps for containers.", _payloads("config")),
+    "user": (
+        "Manage the users of the dashboard and of remote clients.",
+        {
+            "add": ("user:add", "Add a user"),
+            "ls": ("user:ls", "List users"),
+            "update": ("user:update", "Change the role of a user"),
+            "passwd": ("user:passwd", "Change the password of a user"),
+            "token": ("user:token", "Create, list or revoke API tokens"),
+            "rm": ("user:rm", "Remove users"),
+        },
+    ),
     "token": (
         "Manage the tokens with which nodes join the swarm.",
         {

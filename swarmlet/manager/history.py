@@ -65,8 +65,8 @@ def _as_revision(draft: Draft, kept: list[HistoryEntry], entry: HistoryEntry) ->
 
 
 def _size(entry: HistoryEntry) -> int:
-    texts = sum(len(one.field) + len(one.old) + len(one.new) for one in entry.differences)
-    return ENTRY_BYTES + texts + len(entry.spec)
+    texts = (f"{one.field}   {one.old}   {one.new}" for one in entry.differences)
+    return ENTRY_BYTES + len("".join(texts).encode()) + len(entry.spec)
 
 
 def spec_before(state: ClusterState, service: Service, revision: int) -> ServiceSpec:

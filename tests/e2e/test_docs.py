@@ -19,6 +19,7 @@ from tests.pages import DOCS, Reader, steps
 GUIDES = (
     *("containers.md", "images.md", "runtimes.md", "troubleshooting.md", "services.md"),
     *("storage.md", "networking.md", "stacks.md", "kubernetes.md", "security.md", "backup.md"),
+    "users.md",
     *("settings.md", "cluster.md"),
 )
 TUTORIAL, SITES = "tutorial.md", "examples/README.md"

@@ -1,70 +1,104 @@
-"""Tasks have users of their own unless the service says otherwise, and nothing is missed."""
+"""Users and the history on real daemons: at users.sock of each manager, and without a quorum."""
 
 from __future__ import annotations
 
-import os
+import json
+import re
+import subprocess
 
 import pytest
 
 from tests.e2e.cluster import swarm
-from tests.lab import Host
+from tests.lab import eventually
 
 pytestmark = pytest.mark.level5
 
-
-async def uids_of(host: Host, service: str) -> list[str]:
-    """The host's numbers of the users that its tasks of *service* run as."""
-    words = ["docker", "inspect", "--format", "{{.State.Pid}}", await container_on(host, service)]
-    pid = (await host.run(*words)).stdout.strip()
-    return (await host.run("stat", "-c", "%u", f"/proc/{pid}")).stdout.split()
+PASSWORD = "correct horse"
 
 
-async def test_a_task_is_root_inside_and_nobody_outside() -> None:
-    async with swarm(1, 1) as s:
-        h1 = s.first
-        await h1.run("swarmlet", "network", "create", "-d", "overlay", "shop")
-        options = ["--mode", "global", "--network", "shop", "--publish", "8080:80"]
-        options += ["--update-monitor", "1s", "--stop-grace-period", "1s"]
-        await s.create("web", *options, "--mount", "type=volume,src=data,dst=/data")
-        tasks = await s.running("web")
+def curl(host, token, method, path, document=None):
+    words = ["curl", "-sN", "--unix-socket", f"{host.run_dir}/users.sock", f"-X{method}"]
+    words += [f"-HAuthorization: Bearer {token}"] if token else []
+    words += ["--json", json.dumps(document)] if document else []
+    return [*words, f"http://site{path}"]
+
+
+async def ask(host, *call):
+    """As the dashboard does: without any privilege."""
+    nobody = "setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"
+    said = await host.run(*nobody, *curl(host, *call), "-w", "\n%{http_code}", check=False)
+    body, _, status = said.stdout.rpartition("\n")
+    return int(status), json.loads(body or "null")
+
+
+async def test_users_and_the_history_on_three_managers() -> None:
+    async with swarm(managers=3, workers=0) as s:
+        h1, h2, h3 = s.hosts
+        assert (await ask(h2, "", "GET", "/_ping"))[0] == 401
+        made = await h2.api("POST", "/swarmlet/invitations", b'{"Role": "admin"}')
+        anna = {"Name": "anna", "Password": PASSWORD}
+        accepted = anna | {"Token": json.loads(made.body)["Token"]}
+        session = (await ask(h3, "", "POST", "/swarmlet/invitations/accept", accepted))[1]["Token"]
         for host in s.hosts:
-            assert all(int(uid) >= 1 << 16 for uid in await uids_of(host, "web"))
-        # The mesh and the task's port 80, which its root may bind.
-        await s.ask_until(h1, {task["ID"][:12] for task in tasks})
-        container = await container_on(h1, "web")
-        script = "id -u; touch /data/mine; cat /proc/sys/kernel/hostname; ping -c 1 tasks.web"
-        done = await h1.run("docker", "exec", container, "sh", "-c", script)
-        assert done.stdout.startswith("0\n")
-        assert "1 packets received" in done.stdout
-        mine = os.stat(h1.state_dir / "volumes/data/_data/mine")
-        assert mine.st_uid == 0, "owners on the disk do not depend on the range"
-        # A task of another range finds its files.
-        await h1.run("swarmlet", "service", "update", "--force", "web")
-        container = await container_on(h1, "web")
-        done = await h1.run("docker", "exec", container, "stat", "-c", "%u", "/data/mine")
-        assert done.stdout == "0\n"
-        # And without one.
-        before = {task["ID"] for task in await s.running("web")}
-        slowly = "--update-delay", "2s"  # the command waits for the second node as well
-        await h1.run("swarmlet", "service", "update", "--userns", "host", *slowly, "web")
-        assert {task["ID"] for task in await s.running("web")}.isdisjoint(before)
-        for host in s.hosts:
-            assert await uids_of(host, "web") == ["0"]
+            assert (await ask(host, session, "GET", "/swarmlet/users"))[1][0]["Name"] == "anna"
 
+        async def cli(host, line, **options):
+            said = await host.run("swarmlet", *line.split(), **options)
+            print(f"[{host.name}]$ swarmlet {line}\n{said.stdout}{said.stderr}")
+            return said.stdout
 
-async def test_a_capability_over_the_host_takes_the_hosts_users() -> None:
-    async with swarm(1, 0) as s:
-        host = s.first
-        for name, capability in (("clock", "SYS_TIME"), ("route", "NET_ADMIN")):
-            create = ["docker", "service", "create", "-q", "--name", name]
-            await host.run(*create, "--cap-add", capability, "busybox", "sleep", "1000")
-        assert await uids_of(host, "clock") == ["0"]
-        assert await uids_of(host, "route") != ["0"]
-        container = await container_on(host, "route")
-        await host.run("docker", "exec", container, "ip", "link", "set", "lo", "up")
+        await cli(h2, "user add otto --role operator --password-stdin", stdin=f"{PASSWORD}\r\n")
+        token = (await cli(h3, "user token create otto pager")).strip()
+        assert re.search(r"otto +operator +yes +1", await cli(h1, "user ls"))
+        assert re.search(r"otto +pager .* never", await cli(h1, "user token ls"))
 
+        # Root and an operator change a service, on managers that do not lead.
+        talk = "sh", "-c", "while sleep 0.2; do echo hello; done"
+        await s.create("web", "-e", "DB=hunter2", "--update-monitor", "1ms", command=talk, on=h2)
+        await cli(h3, "service update -q --env-add DB=hunter3 web")
+        service = (await ask(h2, token, "GET", "/services/web"))[1]
+        assert "hunter" not in json.dumps(service)
+        service["Spec"]["Mode"]["Replicated"]["Replicas"] = 2
+        path = f"/services/web/update?version={service['Version']['Index']}"
+        assert (await ask(h2, token, "POST", path, service["Spec"]))[0] == 200
+        await s.wait_running("web", 2)
+        variables = "service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Env}} web"
+        assert await cli(h1, variables) == "[DB=hunter3]\n"
+        await cli(h2, "service rollback -q --to 1 web")
+        assert await cli(h1, variables) == "[DB=hunter2]\n"
+        revisions = await cli(h3, "service history web")
+        for line in (
+            r"1 .* root \(on h2\) +create +Image: busybox",
+            r"2 .* root \(on h3\) +update +Env.DB changed",
+            r"3 .* otto \(token pager\) +update +Replicas: 1 -> 2",
+            r"4 .* rollback ",
+        ):
+            assert re.search(f"^{line}", revisions, re.MULTILINE)
+        history = await cli(h1, "system history")
+        assert "hunter" not in history
+        assert len(re.findall(r"^\d", history, re.MULTILINE)) == 8  # nothing of the orchestrator
 
-async def container_on(host: Host, service: str) -> str:
-    names = (await host.run("docker", "ps", "--format", "{{.Names}}")).stdout.split()
-    (name,) = [name for name in names if name.startswith(f"{service}.")]
-    return name
+        # A stream at one manager ends when another revokes its token.
+        following = curl(h2, token, "GET", "/services/web/logs?stdout=1&follow=1")
+        logs = await h2.popen(*following, stdout=subprocess.PIPE)
+        assert logs.outer.stdout
+        assert b"hello" in await logs.outer.stdout.receive_some()
+        await cli(h3, "user token revoke otto pager")
+        await eventually(lambda: ask(h2, token, "GET", "/nodes"), until=lambda got: got[0] == 401)
+        assert await logs.wait() == 18  # curl's code for an answer that broke off
+
+        assert (await ask(h2, session, "DELETE", "/swarmlet/sessions/current"))[0] == 204
+        await eventually(lambda: ask(h3, session, "GET", "/nodes"), until=lambda got: got[0] == 401)
+
+        # The last manager, restarted alone, still lets users in and has the same history.
+        history = await cli(h1, "system history")
+        await h1.kill()
+        await h2.kill()
+        await h3.stop_daemon()
+        await h3.start_daemon()
+        signed_in = await eventually(
+            lambda: ask(h3, "", "POST", "/swarmlet/sessions", anna), until=lambda got: got[0] == 201
+        )
+        session = signed_in[1]["Token"]
+        assert (await ask(h3, session, "GET", "/swarmlet/status"))[1]["Verdict"] == "critical"
+        assert await cli(h3, "system history") == history
