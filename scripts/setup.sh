@@ -16,7 +16,7 @@ packages_needed="nftables iptables libnftables1 libseccomp2 conntrack iproute2 u
 # a file system by FUSE, mkfs.ext4, journald, a TPM with the libraries that systemd needs for it, restic, SQLite,
 # an ACME CA and Prometheus.
 packages_of_tests="wireguard-go docker-registry skopeo umoci podman crun runc containerd tini gcc
-  catatonit libc6-dev bindfs e2fsprogs systemd swtpm tpm2-tools restic sqlite3 pebble prometheus"
+  catatonit libc6-dev bindfs e2fsprogs systemd swtpm tpm2-tools restic sqlite3 binutils xz-utils zstd pebble prometheus"
 
 # packages NAME...: install those of these Debian packages that are missing.
 packages() {
@@ -245,6 +245,13 @@ release_environment() {
     quietly build/release/bin/python -m pip -q --disable-pip-version-check install \
       trio msgpack cryptography h11 click rich && touch build/release/installed ||
     say "no Python for the first release to be had: the test of an upgrade is skipped"
+}
+
+# package_parts: the Python and the libraries of a package, into build/package, from which tests pack theirs.
+package_parts() {
+  quietly scripts/package --quick --reuse --format=archive --output=build/package/dist ||
+    say "no package could be built: its tests fail"
+  rm -rf build/package/dist
 }
 
 # is_new_enough PYTHON

@@ -48,8 +48,10 @@ MAY_IMPORT = {
     "docker",
     "stack": "api.convert addons.ingress client model docker",
     "addons": "client http images model grpc docker",
-    "setup": "model.nodefacts overlay engine network runtime client",
-    "cli": "stack addons setup daemon client api.convert build.patterns images model docker",
+    "upgrade": "model client runtime",
+    "setup": "model.nodefacts model.versions upgrade overlay engine network runtime client",
+    "cli": "stack addons setup upgrade daemon client api.convert build.patterns images model "
+    "docker",
     "daemon": "raft overlay api http agent engine network "
     "manager build images runtime cluster transport identity swim "
     "storage.control model docker",

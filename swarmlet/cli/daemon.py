@@ -23,6 +23,7 @@ from swarmlet.cli.app import Failure, Misuse
 from swarmlet.cli.declare import Between, Choice, command, option
 from swarmlet.files.textfiles import decode, slip_in
 lazy from swarmlet import daemon as daemon_package
+lazy from swarmlet.upgrade.trial import start_requested_version
 
 CONFIG_PATH = Path("/etc/swarmlet/swarmlet.toml")
 CONFIG_BYTES_MAX = 1 << 20
@@ -390,5 +391,6 @@ def daemon(config: str | None, tlsverify: bool, **options: Any) -> None:
             raise ValueError("tlsverify: needs tlscacert, tlscert and tlskey")
     except ValueError as exc:
         raise Misuse(str(exc)) from None
+    start_requested_version(Path(settings["run_dir"]))
     # The command line is a client and imports nothing of the daemon otherwise.
     daemon_package.run(**settings)

@@ -12,7 +12,9 @@ from swarmlet.cli.app import Failure, emit
 from swarmlet.cli.common import ask
 from swarmlet.cli.declare import command, option
 lazy from swarmlet.setup import install as service
+lazy from swarmlet.setup import package
 lazy from swarmlet.setup import uninstall as remover
+lazy from swarmlet.upgrade.layout import own_tree
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -45,16 +47,22 @@ def say(text: str) -> None:
 @command()
 @option("--no-start", is_flag=True, help="Do not start it now, only at the next boot.")
 @option("--force", is_flag=True, help="Replace a service that was installed with other options.")
+@option(
+    "--switch",
+    is_flag=True,
+    help="Use this package's version even if it is older, or an upgrade is not finalized.",
+)
 @option("--config", metavar="FILE", help="TOML file with the daemon's options.")
 @option("--name", metavar="NAME", help="Name of the node (default: the host's name).")
 @option("--listen", metavar="ADDRESS:PORT", help="Address to listen on for other nodes.")
 @option("--advertise", metavar="ADDRESS", help="Address by which other nodes reach this one.")
 @option("--data-path-port", metavar="PORT", help="UDP port for traffic between containers.")
 @places
-def install(*, no_start: bool, force: bool, **options: str | None) -> None:
+def install(*, no_start: bool, force: bool, switch: bool, **options: str | None) -> None:
     """Install the daemon as a systemd service, and start it now and at every boot.
 
-    The options are the daemon's own and become part of the service.
+    The options are the daemon's own and become part of the service. Run from an unpacked package,
+    it first copies that to /opt/swarmlet.
 
     swarmlet install --advertise 10.0.0.5
     """
@@ -63,10 +71,17 @@ def install(*, no_start: bool, force: bool, **options: str | None) -> None:
         if value is not None:
             given = str(Path(value).absolute()) if value and name in PATHS else value
             words += [f"--{name.replace('_', '-')}", given]
+    tree = own_tree()
+    is_upgrade = tree is not None and service.UNIT.exists()
     try:
-        service.install(words, start=not no_start, force=force, report=say)
+        if tree is None:
+            service.install(words, start=not no_start, force=force, report=say)
+        else:
+            package.install(tree, words, start=not no_start, force=force, switch=switch, report=say)
     except service.InstallError as error:
         raise Failure(str(error)) from error
+    if is_upgrade:
+        return
     say("next: `swarmlet init` for a new swarm, or `swarmlet join` with a token for one there is")
     if not os.path.exists(DOCKER_SOCKET):
         folder = service.configured_places().run_dir

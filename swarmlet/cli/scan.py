@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections import Counter
 from contextlib import contextmanager
 from datetime import UTC, date, datetime
@@ -12,6 +11,7 @@ from swarmlet.cli.common import format_option, quiet_option
 from swarmlet.cli.declare import Choice, argument, command, option, pass_app
 from swarmlet.cli.output import show
 from swarmlet.cli.terminal import Meter
+from swarmlet.util.extras import how_to_add
 lazy from swarmlet.addons.scan import diff as differences
 lazy from swarmlet.addons.scan import osv, osvdatabase
 lazy from swarmlet.addons.scan.ecosystems import ecosystem_of
@@ -48,7 +48,7 @@ def _explained() -> Iterator[None]:
         yield
     except ModuleNotFoundError as exc:
         raise Failure(
-            f"the package {exc.name} is missing: `{sys.prefix}/bin/pip install 'swarmlet[scan]'`"
+            f"the package {exc.name} is missing: {how_to_add('scan')}"
             " installs it, and others that this command needs"
         ) from None
 

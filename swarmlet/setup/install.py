@@ -189,8 +189,18 @@ def program() -> str:
     return found
 
 
+def require_root() -> None:
+    if os.geteuid() != 0:
+        raise InstallError(f"root is needed to write {UNIT}: sudo {shlex.join(sys.argv)}")
+
+
 def install(
-    options: Sequence[str], *, start: bool, force: bool, report: Callable[[str], None]
+    options: Sequence[str],
+    *,
+    start: bool,
+    force: bool,
+    report: Callable[[str], None],
+    executable: str = "",
 ) -> None:
     """Write, enable and (if *start*) start the unit of a daemon with these *options*.
 
@@ -199,9 +209,8 @@ def install(
     Raises:
         InstallError: no root, no systemd, a unit that is not the same, a start that failed.
     """
-    command = [program(), "daemon", *options]
-    if os.geteuid() != 0:
-        raise InstallError(f"root is needed to write {UNIT}: sudo {shlex.join(sys.argv)}")
+    command = [executable or program(), "daemon", *options]
+    require_root()
     if not BOOTED.is_dir():
         raise InstallError(
             "this machine does not run systemd, so there is no unit to install.\n"

@@ -9,12 +9,12 @@ import errno
 import fcntl
 import os
 import stat
-import sys
 from contextlib import contextmanager, suppress
 
 from swarmlet.files.checksums import sum_of, sum_of_file
 from swarmlet.runtime.linux import LaunchError
 from swarmlet.runtime.subpath import part_of
+from swarmlet.util.extras import how_to_add
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ LIBRARY = "the module is a library: it has neither a function `_start` nor `wasi
 
 def package() -> str:
     """Return how the package is installed that is the engine."""
-    return f"`{sys.executable} -m pip install 'swarmlet[wasm]'`"
+    return how_to_add("wasm")
 
 
 def look(layers: Sequence[str], paths: Sequence[str]) -> bytes:
