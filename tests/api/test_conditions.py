@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from swarmlet.api.backend import FloatingIpState, LocalState, LocalStatus, Member
-from swarmlet.api.monitoring.conditions import assess
+from swarmlet.api.monitoring.conditions import KINDS, assess
 from swarmlet.api.monitoring.routes import write_status
 from swarmlet.api.monitoring.site import Condition, Severity, Site
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.cli.status import SHOWN_MAX, describe
-from swarmlet.cluster.session import HostView
+from swarmlet.cluster.session import HeldPort, HostView
 from swarmlet.engine.host import is_low
 from swarmlet.identity import CertificateAuthority
 from swarmlet.manager.bindings import WAITS
@@ -26,6 +27,7 @@ from swarmlet.model import (
     NodeSpec,
     Overlap,
     Placement,
+    PortConfig,
     Proxy,
     ReplicatedJob,
     ReplicatedVolume,
@@ -33,13 +35,16 @@ from swarmlet.model import (
     RestartPolicy,
     Role,
     Schedule,
+    Table,
     TaskState,
     UpdatePhase,
     UpdateStatus,
 )
-from swarmlet.model.objects import HostCertificate
+from swarmlet.model.objects import HostCertificate, Roots
 from swarmlet.model.replicatedvolumes import CopyReport, StorageReport
+from tests.manager.test_hostconflicts import published
 from tests.manager.world import GIB, World, service_spec, with_task
+from tests.pages import DOCS
 
 NOTE, WARNING, CRITICAL = Severity
 N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
@@ -70,7 +75,7 @@ def site_of(world: World, **fields: Any) -> Site:
 def found(world: World, **fields: Any) -> dict[str, Severity]:
     conditions = assess(site_of(world, **fields))
     assert len({one.id for one in conditions}) == len(conditions)
-    assert all(one.summary and one.command for one in conditions)
+    assert all(one.summary and one.command and one.kind in KINDS for one in conditions)
     return {one.id: one.severity for one in conditions}
 
 
@@ -158,6 +163,47 @@ def test_a_wrong_clock_and_another_version() -> None:
     for name, version in ("n1", "0.3"), ("n2", "0.3"), ("n3", "0.2"):
         change_facts(world, name, engine_version=version)
     assert "runs 0.2 and n1 runs 0.3" in only(world, "node-version/n3", WARNING).cause
+
+
+def test_a_program_that_has_a_published_port() -> None:
+    world = managers()
+    world.add_network("ingress", ingress=True)
+    world.add_service(published(PortConfig(target=80, published=8080)))
+    world.tick(5)
+    nginx = HeldPort(protocol="tcp", port=8080, program="nginx (pid 7)")
+    world.hosts[N2] = HostView(ports=(nginx,))
+    (taken,) = (one for one in assess(site_of(world)) if one.severity)
+    assert (taken.id, taken.severity) == ("port-taken/web", WARNING)
+    assert "on node n2 belongs to nginx (pid 7)" in taken.cause
+    world.hosts[N2] = HostView(ports=(replace(nginx, protocol="udp"),))
+    assert "port-taken/web" not in found(world)
+
+
+@pytest.mark.parametrize("phase", ["distribute", "reissue", "retire", "stable"])
+def test_a_rotation_of_the_root_is_a_note_while_nodes_have_the_old_one(phase: str) -> None:
+    world, new = managers(), CertificateAuthority.create("c" * 26, now=1e9).certificate
+    assert world.state.cluster is not None
+    roots = Roots(active=(ROOT, new), version=2, phase=phase, leaving=ROOT)
+    world.write(replace(world.state.cluster, roots=roots))
+    assert found(world) == ({"ca-rotation": NOTE} if phase in ("distribute", "reissue") else {})
+
+
+def test_a_node_that_the_leader_cannot_manage_or_give_an_address() -> None:
+    world = managers()
+    failures = {(Table.NODE, "n2"): "no address is left"}
+    view = replace(world.view, failures=failures)
+    assert only(world, "node-error/n2", WARNING, view=view).cause == "no address is left"
+    world.add_network("ingress", ingress=True)
+    conditions = assess(site_of(world, view=replace(world.view, failures=failures)))
+    (lacks,) = (one for one in conditions if one.severity)
+    assert lacks.id == "node-ingress/n2"
+    assert lacks.cause.endswith("ports of the ingress network: no address is left")
+    assert WARNING not in found(world).values()
+
+
+def test_the_manual_lists_each_kind() -> None:
+    rows = re.findall(r"(?m)^\| (`.*?) \|", (DOCS / "monitoring.md").read_text())
+    assert set(re.findall(r"`([\w-]+)`", " ".join(rows))) == {*KINDS, "no-daemon"}
 
 
 def test_a_service_that_starts_is_a_problem_only_if_that_takes_long() -> None:
