@@ -14,7 +14,7 @@ from functools import partial
 import trio
 
 from scripts.benchmarks.accounts import account
-from scripts.benchmarks.report import Report
+from scripts.benchmarks.report import OURS, Report
 from scripts.benchmarks.sides import IMAGE, Side, Stopwatch
 from tests.lab import Lab, eventually
 
@@ -128,6 +128,11 @@ async def tasks(costs: Costs, cluster: Side, count: int) -> None:
     failed = len(await cluster.tasks("many")) - count
     report(f"list {what}", "s", watch.seconds())
     report(f"of {what}, failed", "", failed)
+    for path in ("/swarmlet/status", "/metrics") if cluster.side == OURS else ():
+        await cluster.first.api("GET", path)  # the first call loads the code
+        watch = Stopwatch()
+        await cluster.first.api("GET", path)
+        report(f"{path} with {what}", "s", watch.seconds())
     async with costs.of(cluster, f"remove {{}} replicas on {hosts} until none runs", count):
         await cluster.remove("many")
 
