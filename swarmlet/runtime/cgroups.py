@@ -193,6 +193,14 @@ class Driver(ABC):
     def read_stats(self, container_id: str) -> CgroupStats:
         """Return what the group used; raise FileNotFoundError when it is gone."""
 
+    @abstractmethod
+    def read_memory(self, container_id: str) -> int:
+        """Return CgroupStats.memory_bytes alone."""
+
+    def read_cpu_us(self, container_id: str) -> int:
+        """Return CgroupStats.cpu_usage_us alone; raise FileNotFoundError when it is gone."""
+        return read_flat(f"{self.unified(container_id)}/cpu.stat").get("usage_usec", 0)
+
     def _missing(self, field: str, controller: str) -> SpecError:
         return SpecError(
             f"resources.{field}", f"this host's kernel has no {controller} cgroup controller"
@@ -316,6 +324,9 @@ class UnifiedDriver(Driver):
     def oom_kills(self, container_id: str) -> int:
         events = read_flat(f"{self.unified(container_id)}/memory.events", missing_ok=True)
         return events.get("oom_kill", 0)
+
+    def read_memory(self, container_id: str) -> int:
+        return _working_set(self.unified(container_id), "memory.current", "inactive_file")
 
     def read_stats(self, container_id: str) -> CgroupStats:
         group = self.unified(container_id)
@@ -507,6 +518,10 @@ class HybridDriver(Driver):
         file = f"{self.path('memory', container_id)}/memory.oom_control"
         return read_flat(file, missing_ok=True).get("oom_kill", 0)
 
+    def read_memory(self, container_id: str) -> int:
+        group = self.path("memory", container_id)
+        return _working_set(group, "memory.usage_in_bytes", "total_inactive_file")
+
     def read_stats(self, container_id: str) -> CgroupStats:
         unified = self.unified(container_id)
         cpu = read_flat(f"{unified}/cpu.stat")
@@ -550,6 +565,11 @@ class HybridDriver(Driver):
             memory_pressure=pressure[1],
             io_pressure=pressure[2],
         )
+
+
+def _working_set(group: str, usage_file: str, inactive_key: str) -> int:
+    inactive = read_flat(f"{group}/memory.stat", missing_ok=True).get(inactive_key, 0)
+    return max(0, (read_number(f"{group}/{usage_file}") or 0) - inactive)
 
 
 def _wait_for_event(events: int, wanted: bytes) -> bool:

@@ -85,6 +85,16 @@ class ContainerStats:
     host_cpu_ns: int = 0
 
 
+@value
+class ContainerUsage:
+    """The few figures that a scrape needs of each container, which cost a fraction of all."""
+
+    id: str
+    cpu_usage_us: int
+    memory_bytes: int  # as CgroupStats.memory_bytes
+    interfaces: tuple[InterfaceStats, ...]
+
+
 def parse_processors(text: str, ticks_per_second: int) -> int:
     """Return all processors' time by /proc/stat (proc_stat(5)); what guests took is in user's."""
     ticks = [int(part) for part in text.partition("\n")[0].split()[1:9]]

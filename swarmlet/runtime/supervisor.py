@@ -58,7 +58,12 @@ from swarmlet.runtime.spec import (
     validate_resources,
 )
 from swarmlet.runtime.state import ContainerState, ExitStatus, KeptFiles, Status, write_state
-from swarmlet.runtime.statistics import ContainerStats, parse_interfaces, parse_processors
+from swarmlet.runtime.statistics import (
+    ContainerStats,
+    ContainerUsage,
+    parse_interfaces,
+    parse_processors,
+)
 from swarmlet.runtime.table import ContainerTable, ExecEnd, Record, Subscription
 from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
@@ -106,6 +111,19 @@ def read_stats(
             continue  # it ended meanwhile
         interfaces = parse_interfaces(text)
         readings[container_id] = ContainerStats(container_id, time.time(), group, interfaces, host)
+    return readings
+
+
+def read_usage(driver: Driver, running: Sequence[tuple[str, int, bool]]) -> list[ContainerUsage]:
+    """As read_stats(), with four files for each container."""
+    readings = []
+    for id_, pid, own_network in running:
+        try:
+            cpu, memory = driver.read_cpu_us(id_), driver.read_memory(id_)
+            text = _interfaces_of(pid) if own_network else ""
+        except OSError:
+            continue  # it ended meanwhile
+        readings.append(ContainerUsage(id_, cpu, memory, parse_interfaces(text)))
     return readings
 
 
@@ -512,13 +530,19 @@ class Supervisor:
         found = await self._stats.ask(wanted)
         return [found[container_id] for container_id in wanted if container_id in found]
 
+    async def usage(self, ids: Iterable[str]) -> list[ContainerUsage]:
+        """Read only the CPU time, memory and traffic of those of *ids* that run."""
+        return await trio.to_thread.run_sync(read_usage, self.driver, self._running(ids))
+
     async def _read_stats(self, ids: Iterable[str]) -> Mapping[str, ContainerStats]:
-        running = [
+        return await trio.to_thread.run_sync(read_stats, self.driver, self._running(ids))
+
+    def _running(self, ids: Iterable[str]) -> list[tuple[str, int, bool]]:
+        return [
             (state.id, state.pid, state.spec.namespaces.network != "host")
             for state in map(self.table.state_of, ids)
             if state is not None and state.status.running
         ]
-        return await trio.to_thread.run_sync(read_stats, self.driver, running)
 
     async def update(self, container_id: str, resources: Resources) -> None:
         """Change the limits of the container, which goes on running; a failure changes none."""

@@ -29,7 +29,7 @@ from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import TaskState
 from swarmlet.model.proxies import INGRESS
 from swarmlet.model.routes import LABEL, valid_routes
-from swarmlet.runtime.statistics import ContainerStats
+from swarmlet.runtime.statistics import ContainerUsage
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 #: Each name without `swarmlet_`, and its help. Those that end in `_total` are counters.
@@ -131,12 +131,11 @@ def add_host(metrics: Metrics, usage: HostUsage) -> None:
 
 
 def add_container(
-    metrics: Metrics, stats: ContainerStats, *, service: str, slot: str, is_sidecar: bool
+    metrics: Metrics, stats: ContainerUsage, *, service: str, slot: str, is_sidecar: bool
 ) -> None:
-    group, labels = stats.group, {"service": service, "slot": slot}
-    metrics.add("task_cpu_seconds_total", group.cpu_usage_us / 1e6, **labels)
-    memory = max(0, group.memory_usage_bytes - group.memory_inactive_file_bytes)
-    metrics.add("task_memory_bytes", memory, **labels)
+    labels = {"service": service, "slot": slot}
+    metrics.add("task_cpu_seconds_total", stats.cpu_usage_us / 1e6, **labels)
+    metrics.add("task_memory_bytes", stats.memory_bytes, **labels)
     for interface in () if is_sidecar else stats.interfaces:  # which the containers of a task share
         metrics.add("task_network_receive_bytes_total", interface.received_bytes, **labels)
         metrics.add("task_network_transmit_bytes_total", interface.sent_bytes, **labels)

@@ -160,7 +160,7 @@ async def _add_tasks(call: Call, found: metrics.Metrics) -> None:
     supervisor = call.node.supervisor
     labels = {id_: state.spec.annotations for id_, state in supervisor.containers.items()}
     tasks = [id_ for id_ in labels if TASK_NAME in labels[id_]]
-    for stats in await supervisor.stats(tasks) if tasks else ():  # of those that run
+    for stats in await supervisor.usage(tasks) if tasks else ():  # of those that run
         service = labels[stats.id].get(f"{LABEL_PREFIX}service.name", "")
         # The name is SERVICE.SLOT.ID, and a global service has the node's id for its slot.
         slot = labels[stats.id][TASK_NAME].removeprefix(f"{service}.").partition(".")[0]
