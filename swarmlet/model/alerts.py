@@ -56,5 +56,6 @@ def without_secrets(text: str, url: str) -> str:
     """Hide every word of *url* that shown_url() hides, since libraries quote them in errors."""
     word = re.compile(r"[^\W_]+")
     shown = word.findall(shown_url(url).lower())
-    secret = set(word.findall(f"{url} {unquote(url)}".lower())).difference(shown)
+    values = re.sub(r"[?&](?:to|from)=", " ", url)  # sentences need these two words
+    secret = set(word.findall(f"{values} {unquote(values)}".lower())).difference(shown)
     return word.sub(lambda found: HIDDEN if found[0].lower() in secret else found[0], text)

@@ -1,7 +1,9 @@
 """Alerts of a real swarm, while its uplink, its leader and its quorum are lost."""
 
 import json
+import re
 import sys
+from functools import partial
 
 import pytest
 import trio
@@ -13,21 +15,27 @@ from tests.lab import eventually
 pytestmark = pytest.mark.level5
 
 
-async def test_each_incident_gets_one_message_and_one_more_at_its_end(tmp_path, nursery):
-    hook = webhook.Webhook(tmp_path)
+class Receiver(webhook.Webhook):
+    async def listen(self, lab, nursery, directory):
+        """On the lab's LAN, so that it outlives the hosts. Return its address."""
+        program = [*lab.network.enter(), sys.executable, webhook.__file__]
+        await nursery.start(trio.run_process, [*program, lab.client_address, "8099", directory])
+        return f"{lab.client_address}:8099"
 
-    def told(condition):
-        events = (event for message in hook.messages() for event in message["Events"])
+    def told(self, condition):
+        events = (event for message in self.messages() for event in message["Events"])
         return [event["Status"] for event in events if event["Condition"] == condition]
 
-    async def wait_told(condition, *statuses):
-        await eventually(lambda: told(condition) == list(statuses), within=90, every=0.2)
+    async def wait_told(self, condition, *statuses):
+        await eventually(lambda: self.told(condition), until=list(statuses).__eq__, within=90)
 
+
+async def test_each_incident_gets_one_message_and_one_more_at_its_end(tmp_path, nursery):
+    hook = Receiver(tmp_path)
+    told, wait_told = hook.told, hook.wait_told
     async with swarm(managers=3, workers=1) as s:
         h1, h2, h3, worker = s.hosts
-        address = s.lab.client_address
-        server = [*s.lab.network.enter(), sys.executable, webhook.__file__, address, "8099"]
-        await nursery.start(trio.run_process, [*server, str(tmp_path)])
+        address = await hook.listen(s.lab, nursery, tmp_path)
 
         async def alert(host, *words, **options):
             return (await host.run("swarmlet", "alert", *words, **options)).stdout
@@ -36,7 +44,7 @@ async def test_each_incident_gets_one_message_and_one_more_at_its_end(tmp_path, 
             incidents = json.loads(await alert(host, "inspect", "shop"))[0]["Incidents"]
             return not any(one["Waiting"] for one in incidents)
 
-        url = f"\ufeffhttp://anna:s3cret@{address}:8099/s3cret\r\n"
+        url = f"\ufeffhttp://anna:s3cret@{address}/s3cret\r\n"
         await alert(h2, "add", "shop", "--to-file=-", "--after=2s", "--heartbeat=10s", stdin=url)
         await eventually(lambda: alert(h2, "test", "shop"))
         await eventually(lambda: {"heartbeat", "test"} == {m["Type"] for m in hook.messages()})
@@ -81,3 +89,40 @@ async def test_each_incident_gets_one_message_and_one_more_at_its_end(tmp_path, 
         assert "s3cret" not in "".join(host.log.read_text() for host in s.hosts)
         assert (await worker.api("GET", "/swarmlet/alerts")).status == 503
         await alert(h3, "rm", "shop")
+
+
+@pytest.mark.costly
+async def test_after_a_power_cut_one_of_two_managers_reports_the_lost_quorum(tmp_path, nursery):
+    hook = Receiver(tmp_path)
+    async with swarm(managers=5, workers=0, image=False) as s:
+        h1, *_, h4, h5 = s.hosts
+        url = f"http://{await hook.listen(s.lab, nursery, tmp_path)}"
+        await h1.run("swarmlet", "alert", "add", "shop", "--to", url, "--after", "5s")
+        await h1.run("swarmlet", "alert", "add", "beat", "--to", url, "--heartbeat", "10s")
+
+        async def index(host):
+            return re.search(rb"(?m)^swarmlet_raft_commit_index (\d+)", await scrape(host))[1]
+
+        async def scrape(host):
+            return (await host.api("GET", "/metrics")).body
+
+        async def beats_without_a_write():
+            before, beats = await index(h1), len(hook.messages())
+            await eventually(lambda: len(hook.messages()) > beats + 1)
+            return await index(h1) == before
+
+        await eventually(beats_without_a_write, within=90)  # once the new nodes have settled
+        await h1.run("swarmlet", "alert", "rm", "beat")
+
+        for host in s.hosts:
+            await host.kill()
+        for host in h4, h5:
+            await host.boot()
+            await host.start_daemon()
+        await hook.wait_told("no-leader", "firing")
+        for host in h4, h5:
+            await eventually(partial(scrape, host), until=lambda text: b'"no-leader"' in text)
+        await trio.sleep(10)  # in which the other one would report it too
+        await h1.boot()
+        await h1.start_daemon()
+        await hook.wait_told("no-leader", "firing", "resolved")
