@@ -55,7 +55,7 @@ lazy from swarmlet.build.builder import Builder
 lazy from swarmlet.build.usage import FOLDER
 lazy from swarmlet.daemon.gossipstate import NodeGossipState
 lazy from swarmlet.daemon.membership import MembershipController
-lazy from swarmlet.daemon.metricsport import serve_metrics
+lazy from swarmlet.daemon.metricsserver import serve_metrics
 
 if TYPE_CHECKING:
     from swarmlet.api.backend import Alerting, GossipState
