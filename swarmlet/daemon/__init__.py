@@ -18,6 +18,7 @@ The life of a daemon
 The map
     the process     main config preflight memory sdnotify latemodules stackdump dns gatewaysubnet
     every host      daemon events imagegc imagesharing registry passwords localcalls swarmnetworks
+                    metricsserver listenretry
     membership      membership joining founding enrolment admission removal clonednode
     a node          node listeners gossip gossipstate peercalls roots quorum clusterevents
                     floatingips proxies proxyfeed proxytable

@@ -6,7 +6,6 @@ in a cluster has besides is in membership.py.
 
 from __future__ import annotations
 
-import logging
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
@@ -26,6 +25,7 @@ from swarmlet.daemon.config import Settings, address_alone, parse_address, was_i
 from swarmlet.daemon.events import EventBus, TaskEvents
 from swarmlet.daemon.imagegc import collect_images, images_of_tasks
 from swarmlet.daemon.imagesharing import NodeSharing
+from swarmlet.daemon.listenretry import retry_listening
 from swarmlet.daemon.passwords import Passwords
 from swarmlet.daemon.registry import NodeRegistry
 from swarmlet.daemon.swarmnetworks import SwarmNetworks
@@ -64,8 +64,6 @@ if TYPE_CHECKING:
     from swarmlet.manager.control import Control
     from swarmlet.manager.view import View
 
-logger = logging.getLogger(__name__)
-
 # The Unix socket of the API, which stays the same from one daemon to the next.
 #
 # Proxies and agents in containers have it mounted. A mount holds the file and not its name, so a
@@ -102,8 +100,6 @@ async def lasting_listener(
                 path.rename(aside)
 
 
-#: Seconds between two looks for the address of the API.
-ADDRESS_LOOK = 1.0
 IMAGES_FOLDER = "images"
 NOT_IN_SWARM = "this node is not part of a swarm"
 
@@ -242,11 +238,8 @@ class Daemon:
             await serve(task_status=task_status)
             return
         # DHCP may be late, or the cable out: the containers are to run all the same.
-        logger.warning("listen-api waits until this host has its address=%s", host)
         task_status.started(port)
-        while not can_listen_at(host):  # noqa: ASYNC110 (rare, and one call of the kernel)
-            await trio.sleep(ADDRESS_LOOK)
-        await self.boundary.keep_up(serve)
+        await self.boundary.keep_up(retry_listening, "listen-api", serve)
 
     async def halt(self) -> None:
         """Before stop(), if the host shuts down: stop every container."""

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import errno
 import logging
-import math
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from functools import partial
 
 import trio
 
+from swarmlet.daemon.listenretry import LISTEN_RETRY, retry_listening
 from swarmlet.streams.addresses import is_loopback
 from swarmlet.transport import open_listeners
 from swarmlet.util.records import dataclass
@@ -19,8 +20,6 @@ from swarmlet.util.waiting import sleep_about
 logger = logging.getLogger(__name__)
 
 EVERY_ADDRESS = "0.0.0.0"
-#: Seconds between two tries to listen, and between two looks at the address on the detour.
-LISTEN_RETRY = 1.0
 #: A node is told its address on the detour before the host has it: by so many seconds at most.
 DETOUR_SECONDS = 30.0
 
@@ -58,18 +57,10 @@ async def open_when_possible(
     host: str, port: int, *, ipv6: bool = False, quiet_seconds: float = 0.0
 ) -> NodeListeners:
     """As open_node_port(), but wait for the address to come and the port to be free."""
-    complains_at = trio.current_time() + quiet_seconds
-    while True:
-        try:
-            node_port = await open_node_port(host, port, ipv6=ipv6)
-        except OSError as exc:
-            if trio.current_time() >= complains_at:
-                logger.warning("not listening, tried again every second reason=%s", exc)
-                complains_at = math.inf
-            await trio.sleep(LISTEN_RETRY)
-        else:
-            logger.info("listening address=%s port=%d", host, port)
-            return node_port
+    listen = partial(open_node_port, host, port, ipv6=ipv6)
+    node_port = await retry_listening("listen", listen, quiet_seconds=quiet_seconds)
+    logger.info("listening address=%s port=%d", host, port)
+    return node_port
 
 
 async def follow_detour(

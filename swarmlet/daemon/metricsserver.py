@@ -10,6 +10,7 @@ from functools import partial
 import trio
 
 from swarmlet.daemon.config import parse_address
+from swarmlet.daemon.listenretry import retry_listening
 from swarmlet.http.exchange import Answer, Request, error_response
 from swarmlet.http.listeners import serve_http
 from swarmlet.http.serving import Respond
@@ -18,7 +19,6 @@ logger = logging.getLogger(__name__)
 
 #: A shorter token could be guessed.
 TOKEN_BYTES_MIN, TOKEN_BYTES_MAX = 16, 4096
-LISTEN_RETRY = 1.0
 
 
 def read_token(path: str) -> bytes:
@@ -53,12 +53,5 @@ async def serve_metrics(address: str, token_file: str, respond: Respond) -> None
         await trio.to_thread.run_sync(read_token, token_file)
     except OSError as exc:
         logger.warning("metrics-token-file cannot be used, so scrapes are refused reason=%s", exc)
-    has_warned = False
-    while True:
-        try:
-            await serve_http(host, port, partial(respond_with_token, respond, token_file))
-        except OSError as exc:
-            if not has_warned:
-                logger.warning("listen-metrics is tried again every second reason=%s", exc)
-            has_warned = True
-            await trio.sleep(LISTEN_RETRY)
+    serve = partial(serve_http, host, port, partial(respond_with_token, respond, token_file))
+    await retry_listening("listen-metrics", serve)

@@ -11,6 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from swarmlet.daemon import listeners
+from swarmlet.daemon.listenretry import LISTEN_RETRY
 from swarmlet.swim.sealing import Keyring
 from tests.daemon.nodes import founder
 from tests.swim.group import eventually, group
@@ -36,7 +37,7 @@ async def test_it_listens_at_its_present_address_there_unless_it_keeps_to_loopba
             await nursery.start(node._serve, first)
             for own in (*hosts, ""):
                 monkeypatch.setattr(node._network.nat_tunnel, "own_address", own)
-                await trio.sleep(2 * listeners.LISTEN_RETRY)
+                await trio.sleep(2 * LISTEN_RETRY)
                 for host in hosts:
                     assert listens(host, node.port) is (is_card and host == own)
             nursery.cancel_scope.cancel()
