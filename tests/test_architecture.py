@@ -44,15 +44,15 @@ MAY_IMPORT = {
     "build": "engine images runtime model grpc docker",
     "http": "model docker",
     "client": "http",
-    "api": "http manager agent engine network build images runtime cluster model transport grpc "
-    "docker",
+    "api": "upgrade http manager agent engine network build images runtime cluster model "
+    "transport grpc docker",
     "stack": "api.convert addons.ingress client model docker",
     "addons": "client http images model grpc docker",
     "upgrade": "model client runtime",
     "setup": "model.nodefacts model.versions upgrade overlay engine network runtime client",
     "cli": "stack addons setup upgrade daemon client api.convert build.patterns images model "
     "docker",
-    "daemon": "raft overlay api http agent engine network "
+    "daemon": "upgrade.layout raft overlay api http agent engine network "
     "manager build images runtime cluster transport identity swim "
     "storage.control model docker",
 }

@@ -73,6 +73,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
     "Swarm": {
         **_INIT,
         "status": ("status:status", "Show whether the swarm is well, and what to do if not"),
+        "upgrade": ("upgrade:upgrade", "Upgrade swarmlet on all nodes, or roll that back"),
         "alert": ("", "Send messages when something is wrong"),
         "node": ("", "Manage the nodes of the swarm"),
         "service": ("", "Manage services: containers that the swarm keeps running"),

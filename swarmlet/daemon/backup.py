@@ -55,6 +55,7 @@ from swarmlet.model import NodeId, Table
 from swarmlet.model import Role as NodeRole
 from swarmlet.transport import Protocol
 from swarmlet.transport.dial import dial
+from swarmlet.upgrade.layout import usable_level
 from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
 from swarmlet.util.records import dataclass
 
@@ -121,7 +122,13 @@ async def back_up(node: Node, name: str, phrase: str) -> tuple[Iterator[bytes], 
         )
     key, boot = node.credentials.key, node.journal.number("boot")
     pieces = write_backup(
-        state, key=key, node=node.id, name=name, boot=boot, schema=SCHEMA, phrase=phrase
+        state,
+        key=key,
+        node=node.id,
+        name=name,
+        boot=boot,
+        schema=usable_level(SCHEMA),
+        phrase=phrase,
     )
     return pieces, doubt
 

@@ -60,6 +60,7 @@ from swarmlet.streams.addresses import format_address
 from swarmlet.transport import ConnectFailed, EnrolmentRefused, enrol
 from swarmlet.transport.enrolment import BehindRotation, Unanswered
 from swarmlet.transport.errors import TurnedAway
+from swarmlet.upgrade.layout import usable_level
 
 logger = logging.getLogger(__name__)
 
@@ -105,7 +106,7 @@ async def join_cluster(
         version=VERSION,
         facts={
             "availability": request.availability.value,
-            "schema": str(SCHEMA),
+            "schema": str(usable_level(SCHEMA)),
             "witness": "true" if request.witness else "",
         },
     )

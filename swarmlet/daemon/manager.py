@@ -83,6 +83,7 @@ from swarmlet.model import (
 from swarmlet.network.interfaces import is_unplugged
 from swarmlet.swim.settings import read_settings
 from swarmlet.transport import FrameStream, Transport
+from swarmlet.upgrade.layout import usable_level
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
 from swarmlet.util.waiting import leaf_of, wait_any
@@ -443,7 +444,7 @@ class Manager:
             gossip_epoch=1,
             epoch=new_epoch(),
             data_path_port=founding.data_path_port,
-            level=SCHEMA,
+            level=usable_level(SCHEMA),
             created_at=now,
             updated_at=now,
         )

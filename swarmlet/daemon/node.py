@@ -81,6 +81,7 @@ from swarmlet.transport import (
     Renewer,
     Transport,
 )
+from swarmlet.upgrade.layout import usable_level
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.hostmemory import memory_bytes
@@ -109,7 +110,6 @@ def machine_facts() -> NodeFacts:
         nano_cpus=len(os.sched_getaffinity(0)) * 10**9,
         memory_bytes=memory_bytes(),
         engine_version=VERSION,
-        schema=SCHEMA,
     )
 
 
@@ -604,6 +604,7 @@ class Node:
             server = next((m.raft_server for m in self.managers() if m.node == self.id), 0)
         return dataclasses.replace(
             machine_facts(),
+            schema=usable_level(SCHEMA),
             hostname=self._settings.host_name,
             address=self.address,
             port=self.port,

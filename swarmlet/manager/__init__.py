@@ -56,7 +56,7 @@ The map
     dispatch          dispatcher sessions assignments assignmentitems assignmentdiffs nodetasks
                       draining imagecopies logretention routing
     ingress           routing certificates
-    nodes             liveness downcheck membership (who votes in Raft) levels (upgrades)
+    nodes             liveness downcheck membership (who votes in Raft) levels upgrades
     cluster's record  clustersteps gossipkeys gossippreset rootrotation forcenewcluster
     the loop          leadership view observations taskindex decisions changes clock debounce
                       errorboundary

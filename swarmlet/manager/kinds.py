@@ -84,6 +84,7 @@ KINDS: Final[frozendict[Table, Kind]] = frozendict(
         Table.SECRET: _PAYLOAD,
         Table.CONFIG: _PAYLOAD,
         Table.BACKUP_SCHEDULE: Kind(is_named=False, admit=_admit_if_current),
+        Table.UPGRADE: Kind(is_named=False, admit=_admit_if_current),
         Table.FLOATING_IP: Kind(
             is_named=False, admit=lambda put, asked, current: floatingips.admit(put.state, asked)
         ),

@@ -5,6 +5,9 @@ fields that it does not know (cluster/state.py), but it cannot skip an unknown t
 raises the level only when the last manager has been upgraded, and never lowers it. Until then,
 whatever needs the new level is refused; and a node below the level cannot become a manager.
 
+A node that can still be rolled back reports the level of the version that it would go back to
+(upgrade/layout.py). So the level does not rise before a rolling upgrade is finalized.
+
 A node below OLDEST keeps its running tasks, gets no new ones, and is named in `node ls`.
 """
 
@@ -22,7 +25,9 @@ from swarmlet.model import (
     OfflinePolicy,
     Role,
     ServiceSpec,
+    Table,
     TaskTemplate,
+    UpgradePhase,
 )
 from swarmlet.model.objects import SINCE
 from swarmlet.model.replicatedvolumes import asks_for_copies, named_mounts
@@ -62,6 +67,8 @@ def require(state: ClusterState, level: int, what: str) -> None:
         return
     older = sorted(_name(node) for node in _managers(state) if node.facts.schema < level)
     whom = f"upgrade {', '.join(older)} first" if older else "try again in a moment"
+    if any(one.phase is UpgradePhase.UPGRADED for one in state.rows(Table.UPGRADE).values()):
+        whom = "run `swarmlet upgrade --finalize` first"
     raise BadRequest(f"{what} can be used once every manager knows them: {whom}")
 
 

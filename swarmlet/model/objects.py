@@ -64,6 +64,7 @@ class Table(enum.StrEnum):
     USER = "user"
     INVITATION = "invitation"
     HISTORY = "history"
+    UPGRADE = "upgrade"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -80,6 +81,7 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.USER: 25,
     Table.INVITATION: 25,
     Table.HISTORY: 25,
+    Table.UPGRADE: 25,
 }
 
 
@@ -881,6 +883,46 @@ class HistoryEntry:
     spec: bytes = field(default=b"", repr=False)
 
 
+class UpgradePhase(enum.StrEnum):
+    UPGRADING = "upgrading"
+    UPGRADED = "upgraded"
+    FINALIZED = "finalized"
+    ROLLING_BACK = "rolling back"
+    ROLLED_BACK = "rolled back"
+
+
+@dataclass(frozen=True, slots=True)
+class Package:
+    """A file that `scripts/package` has built."""
+
+    architecture: str
+    digest: str
+    size: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Upgrade:
+    """The last upgrade of swarmlet itself (manager/upgrades.py). It stays on the managers."""
+
+    table: ClassVar[Table] = Table.UPGRADE
+
+    id: str
+    release: str  # the version of swarmlet that the nodes are to run
+    packages: tuple[Package, ...] = ()
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    phase: UpgradePhase = UpgradePhase.UPGRADING
+    halted: str = ""  # why; "" while it goes on
+    node: str = ""  # whose turn it is, or which has failed
+    attempt: int = 0  # tells this turn from the node's earlier ones; 0: it is called off
+    timeout: float = 0.0  # seconds for a node to become healthy
+    monitor: float = 0.0  # and for which it must stay so
+    hold: bool = False  # it is not finalized by itself
+    completed_at: float = 0.0  # when every node was first healthy on the new version
+    is_over: bool = False  # no node has anything left to do
+
+
 Object: TypeAlias = (
     Cluster
     | Node
@@ -905,4 +947,5 @@ Object: TypeAlias = (
     | Invitation
     | HistoryEntry
     | Alert
+    | Upgrade
 )

@@ -1,7 +1,7 @@
 """`swarmlet install` from a package: copies it to /opt/swarmlet and makes it the current version.
 
 The Debian package runs this, too. dpkg owns only the unpacked package in /usr/lib/swarmlet, and no
-daemon runs from there. So dpkg never changes files under a running process, and a rolling upgrade
+daemon runs from there. So dpkg never changes files under a running process, and `swarmlet upgrade`
 never changes files of dpkg's.
 """
 

@@ -8,7 +8,7 @@ The life of an upgrade on a node
     2. trial.py asks for one start of the new version, restarts the daemon and watches it.
     3. Only when that daemon has been healthy for a while does layout.py move the link.
 
-The leader decides which node is next.
+The leader decides which node is next (manager/upgrades.py), and has it run __main__.py.
 `swarmlet install` and the Debian package take the same steps (setup/package.py).
 
 What always holds

@@ -9,6 +9,7 @@ import lzma
 import os
 import platform
 import shutil
+import stat
 import tarfile
 import zlib
 from collections.abc import Callable, Iterator
@@ -84,6 +85,8 @@ def _add(installation: Installation, manifest: Manifest, fill: Callable[[Path], 
     new = tree.with_name(".new")
     try:
         fill(new)
+        for path in (new, *new.rglob("*")):  # whatever the umask was of whoever unpacked it
+            path.chmod(0o755 if path.stat().st_mode & stat.S_IXUSR else 0o644)
         _sync_file_system(new)
         new.rename(tree)
     finally:

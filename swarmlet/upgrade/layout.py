@@ -119,6 +119,13 @@ class Installation:
             raise UpgradeError("another upgrade is running on this host; try again later") from None
         return file
 
+    def is_locked(self) -> bool:
+        try:
+            self.lock().close()
+        except UpgradeError:
+            return True
+        return False
+
     def prune(self, *, keep: str = "") -> None:
         """Remove the versions that no link points to and no process runs from."""
         kept = {keep, self.version_at(CURRENT), self.version_at(PREVIOUS)}

@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 lazy import select
 lazy import signal
@@ -71,14 +71,15 @@ def switch(
         pid = _wait_for_start(folder)
     finally:
         remove_all(folder)
-    try:
-        _watch(pid, lambda: health.problem(version), timeout, monitor)
-        installation.point(CURRENT, version)
-    except (UpgradeError, OSError) as exc:
-        stop(pid)
-        old = installation.version_at(CURRENT)
-        _wait_for_return(health, old)
-        raise UpgradeError(f"{exc}, so the node went back to {old}") from exc
+    with closing(Process(pid)) as daemon:
+        try:
+            _watch(daemon, lambda: health.problem(version), timeout, monitor)
+            installation.point(CURRENT, version)
+        except (UpgradeError, OSError) as exc:
+            daemon.stop()
+            old = installation.version_at(CURRENT)
+            _wait_for_return(health, old)
+            raise UpgradeError(f"{exc}, so the node went back to {old}") from exc
 
 
 class Health:
@@ -92,12 +93,14 @@ class Health:
         self._unlock_key = ""
         with suppress(ClientError):
             swarm = self._client.get("/info")["Swarm"]
-            if swarm["LocalNodeState"] == "active" and not self._problem_of_node(swarm["NodeID"]):
+            if swarm["LocalNodeState"] != "active":
+                return
+            if swarm["ControlAvailable"]:
+                self._unlock_key = self._client.get("/swarm/unlockkey")["UnlockKey"]
+            if not self._problem_of_node(swarm["NodeID"]):
                 self._node = swarm["NodeID"]
                 states = self._task_states()
                 self._tasks = {task for task, state in states.items() if state == "running"}
-                if swarm["ControlAvailable"]:
-                    self._unlock_key = self._client.get("/swarm/unlockkey")["UnlockKey"]
 
     def problem(self, version: str) -> str:
         """What is wrong with the daemon, which should be of *version*; "" if nothing is."""
@@ -138,13 +141,29 @@ class Health:
         return {task["ID"]: task["Status"]["State"] for task in tasks}
 
 
-def stop(pid: int) -> None:
-    """End a daemon. Its init system starts the next one."""
-    with suppress(ProcessLookupError), open(syscalls.pidfd_open(pid), "rb", 0) as process:
+class Process:
+    """A daemon, held by a pidfd so that no later process with its ID is taken for it."""
+
+    def __init__(self, pid: int) -> None:
+        self._pidfd: int | None = None
+        with suppress(ProcessLookupError):
+            self._pidfd = syscalls.pidfd_open(pid)
+
+    def has_ended(self, within: float = 0.0) -> bool:
+        return self._pidfd is None or bool(select.select([self._pidfd], [], [], within)[0])
+
+    def stop(self) -> None:
+        """End it. Its init system starts the next one."""
         for number in (signal.SIGTERM, signal.SIGKILL):
-            syscalls.pidfd_send_signal(process.fileno(), number)
-            if select.select([process], [], [], STOP_SECONDS)[0]:
+            if self._pidfd is not None:
+                with suppress(ProcessLookupError):
+                    syscalls.pidfd_send_signal(self._pidfd, number)
+            if self.has_ended(STOP_SECONDS):
                 return
+
+    def close(self) -> None:
+        if self._pidfd is not None:
+            os.close(self._pidfd)
 
 
 def _check_program(program: Path, timeout: float) -> None:
@@ -168,23 +187,17 @@ def _wait_for_start(folder: Path) -> int:
     raise UpgradeError("the daemon was not started again; its init system must restart it")
 
 
-def _watch(pid: int, problem: Callable[[], str], timeout: float, monitor: float) -> None:
+def _watch(daemon: Process, problem: Callable[[], str], timeout: float, monitor: float) -> None:
     """Return when there has been no *problem* for *monitor* seconds. Raises UpgradeError."""
-    ended = UpgradeError("the new daemon ended (see `journalctl -u swarmlet` there)")
-    try:
-        descriptor = syscalls.pidfd_open(pid)
-    except ProcessLookupError:
-        raise ended from None
     last, healthy_since = "", None
-    with open(descriptor, "rb", 0) as process:
-        for now in _looks(timeout + monitor):
-            found = problem()
-            if select.select([process], [], [], 0)[0]:
-                raise ended
-            if found:
-                last, healthy_since = found, None
-            elif now - (healthy_since := healthy_since or now) >= monitor:
-                return
+    for now in _looks(timeout + monitor):
+        found = problem()
+        if daemon.has_ended():
+            raise UpgradeError("the new daemon ended (see `journalctl -u swarmlet` there)")
+        if found:
+            last, healthy_since = found, None
+        elif now - (healthy_since := healthy_since or now) >= monitor:
+            return
     raise UpgradeError(f"the new daemon was not healthy within {timeout:g} seconds ({last})")
 
 

@@ -169,6 +169,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /swarmlet/ingress/ca",
         "GET /swarmlet/proxies/{name}",
         "GET /swarmlet/tokens",
+        "GET /swarmlet/upgrade",
         "GET /swarmlet/users",
         "GET /swarmlet/users",
         "GET /swarmlet/users/{name}",
@@ -208,6 +209,10 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "POST /swarmlet/replicated-volumes/{name}/update",
         "POST /swarmlet/services/{id}/abandon-data",
         "POST /swarmlet/tokens",
+        "POST /swarmlet/upgrade",
+        "POST /swarmlet/upgrade/finalize",
+        "POST /swarmlet/upgrade/hold",
+        "POST /swarmlet/upgrade/rollback",
         "POST /swarmlet/users",
         "POST /swarmlet/users",
         "POST /swarmlet/users/{name}/password",
@@ -218,6 +223,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "POST /swarmlet/users/{name}/update",
         "POST /swarmlet/volume-moves/{step}",
         "PUT /swarmlet/backup/schedule",
+        "PUT /swarmlet/upgrade/packages/{digest}",
     ]
     assert by_right[Right.RELAY] == [
         "DELETE /swarmlet/nodes/{node}/volumes/{name}",

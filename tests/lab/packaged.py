@@ -14,7 +14,7 @@ from tests.lab.host import Host
 ROOT = Path(__file__).parents[2]
 SITE = "lib/python3.15/site-packages"
 #: Where `swarmlet install` writes. A host gets these as overlays of its own.
-WRITTEN = ("/opt", "/usr/local", "/etc")
+WRITTEN = ("/opt", "/usr", "/etc")
 #: The program of a package, where the lab's PATH has that of this tree first.
 SWARMLET = "/usr/local/bin/swarmlet"
 #: Code for a daemon: one that says that its settings are wrong, and one that never answers.
@@ -66,6 +66,9 @@ async def boot(host: Host) -> systemd.Systemd:
             folder.mkdir(exist_ok=True)
         options = f"lowerdir={place},upperdir={upper},workdir={work}"
         await host.run("mount", "-t", "overlay", "-o", options, "overlay", place)
+    for own in (host.folder / "etc").iterdir():  # the overlay hides the lab's mounts of these
+        host.outside(f"/etc/{own.name}").unlink(missing_ok=True)
+        own.copy_into(host.outside("/etc"))
     settings = {
         "state-dir": str(host.state_dir),
         "cgroup-parent": f"{host.cgroup_parent}/containers",

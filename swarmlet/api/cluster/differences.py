@@ -34,6 +34,7 @@ from swarmlet.model import (
     Secret,
     Service,
     UpdatePhase,
+    Upgrade,
     User,
 )
 from swarmlet.model.proxies import write_proxy
@@ -78,6 +79,8 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
         case Alert():
             silences = {what or "all": timestamp(end) for what, end in row.silences.items()}
             return row.id, {"Receiver": _Hidden(row.url), "SilencedUntil": silences}
+        case Upgrade():
+            return "swarmlet", {"Version": row.release, "Phase": str(row.phase), "Hold": row.hold}
         case FloatingIp():
             return row.id, {}
         case JoinToken() | Invitation():

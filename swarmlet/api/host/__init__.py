@@ -5,6 +5,7 @@ One file a resource
     images.py     this node's images: list, load, save, tag, remove
     registries.py pull, import, push, search and manifests
     build.py      builds, with buildkit.py for BuildKit's clients
+    installation.py   the versions of swarmlet on this node, which the leader changes
     netcheck.py   whether networks work, as seen from this node
     volumes.py    its named volumes
     networks.py   its own networks (bridge), in one list with the swarm's (overlay)

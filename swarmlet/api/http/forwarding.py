@@ -216,7 +216,7 @@ async def _ask(
         with trio.fail_after(time_limit) as scope:
             body = request.body.renewing(scope, time_limit)
             if request.method == "PUT":
-                return await _upload(upstream, target, headers, body)
+                return await upload(upstream, target, headers, body)
             return await upstream.request(
                 request.method, target, headers=headers, body=body, upgrade=request.wants_upgrade
             )
@@ -224,7 +224,7 @@ async def _ask(
         raise _AnswerLost(exc) from exc
 
 
-async def _upload(upstream: Upstream, target: str, headers: Headers, body: Body) -> Head:
+async def upload(upstream: Upstream, target: str, headers: Headers, body: Body) -> Head:
     """PUT *body*, and stop as soon as the other node refuses it. Raises Broken.
 
     That node does not read a long archive to its end. It closes the connection, and a refusal that

@@ -86,6 +86,7 @@ _FOR_VIEWERS: Final = """
     /swarmlet/replicated-volumes /swarmlet/replicated-volumes/{name}
     /swarmlet/floating-ips /swarmlet/floating-ips/{address}
     /swarmlet/routes /swarmlet/proxies/{name} /swarmlet/certificates /swarmlet/ingress/ca
+    /swarmlet/upgrade
     /swarmlet/registry /swarmlet/registry/{name...} /swarmlet/alerts /swarmlet/alerts/{name}
 """
 #: The least role for each route that is not for admins alone.
