@@ -226,7 +226,7 @@ def update(
         move_all_off(app.client, document["ID"])
     if availability == "drain":
         _warn_of_volumes(app, document["ID"], name)
-    _update(app, document, {k: v for k, v in changes.items() if v}, added, removed, witness)
+    update_node(app, document, {k: v for k, v in changes.items() if v}, added, removed, witness)
     if witness == "true" and not app.client.get(f"/nodes/{document['ID']}").get("Witness"):
         raise Failure(f"node {name} is drained, but no witness: upgrade all managers first")
     print(name, flush=True)
@@ -268,7 +268,7 @@ def _warn_of_volumes(app: App, node: str, name: str) -> None:
         )
 
 
-def _update(
+def update_node(
     app: App,
     document: Mapping[str, Any],
     changes: Mapping[str, Any],
@@ -292,7 +292,7 @@ def _set_role(app: App, name: str, role: str) -> None:
     if document["Spec"]["Role"] == role:
         emit(f"Node {name} is already a {role}.")
         return
-    _update(app, document, {"Role": role})
+    update_node(app, document, {"Role": role})
     verb = "promoted to" if role == "manager" else "demoted from"
     emit(f"Node {name} {verb} a manager in the swarm.")
     if document.get("Witness"):

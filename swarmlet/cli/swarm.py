@@ -224,6 +224,10 @@ def join_command(app: App, role: str, token: str = "") -> str:
     """The command that brings a node in, with every manager's address: this node's own first."""
     if not token:
         token = app.client.get("/swarm")["JoinTokens"][role.capitalize()]
+    return f"swarmlet join --token {token} {' '.join(manager_addresses(app))}"
+
+
+def manager_addresses(app: App) -> list[str]:
     swarm = app.client.get("/info")["Swarm"]
     managers = sorted(
         swarm.get("RemoteManagers") or (), key=lambda manager: manager["NodeID"] != swarm["NodeID"]
@@ -232,11 +236,15 @@ def join_command(app: App, role: str, token: str = "") -> str:
     if addresses and (domain := swarm.get("NodeDomain")):
         # Last, since not every host can look it up. It is kept, for when the address has changed.
         addresses.append(f"{domain}:{addresses[0].rpartition(':')[2]}")
-    return f"swarmlet join --token {token} {' '.join(addresses)}"
+    return addresses
 
 
 @command()
-@option("--token", default="", help="Join token, as `swarmlet token worker` shows it on a manager.")
+@option(
+    "--token",
+    default="",
+    help="Join token, as `swarmlet token worker` shows it; - reads it from standard input.",
+)
 @ADVERTISE
 @LISTEN
 @_availability
@@ -268,7 +276,7 @@ def join(app: App, addresses: tuple[str, ...], **options: Any) -> None:
         raise Misuse("a witness runs no tasks: leave out --availability")
     body = {
         "RemoteAddrs": list(addresses),
-        "JoinToken": options["token"],
+        "JoinToken": read_line() if options["token"] == "-" else options["token"],
         "AdvertiseAddr": options["advertise_addr"],
         "ListenAddr": options["listen_addr"],
         "DataPathAddr": options["data_path_addr"],

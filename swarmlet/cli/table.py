@@ -201,6 +201,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
     "node": (
         "Manage the nodes of the swarm.",
         {
+            "add": ("node_add:add", "Install swarmlet on other machines over SSH, and join them"),
             "ls": ("node:ls", "List nodes"),
             "ps": ("node:ps", "List the tasks of nodes"),
             "inspect": ("node:inspect", "Show details of nodes"),
