@@ -25,7 +25,6 @@ from swarmlet.engine.errors import Conflict, Invalid, LocalError, NoSuch, name_i
 from swarmlet.engine.files.rootfs import Subject
 from swarmlet.engine.images import choose_image, with_images_found
 from swarmlet.engine.lifecycle import Stage, Streak
-from swarmlet.engine.lookup import Lookup
 from swarmlet.engine.monitor import Monitor
 from swarmlet.engine.names import generate, new_id
 from swarmlet.engine.networks import addressing as nets
@@ -71,6 +70,7 @@ from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import signal_number, validate_resources
 from swarmlet.util.unusable import BadVolume
 lazy from swarmlet.engine.files.commit import commit
+lazy from swarmlet.engine.lookup import Lookup
 
 logger = logging.getLogger(__name__)
 

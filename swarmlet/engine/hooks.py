@@ -13,7 +13,6 @@ import trio
 
 from swarmlet.engine.health.checker import is_ending, reason_of, run_inside
 from swarmlet.engine.health.config import address_of
-from swarmlet.engine.health.urls import call_url
 from swarmlet.engine.runrecords import RunRecords
 from swarmlet.engine.spec import merge_env
 from swarmlet.model import Hook
@@ -24,6 +23,7 @@ from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.numerals import is_number
 from swarmlet.util.unusable import UnusableTemplate
 from swarmlet.util.waiting import wait_any
+lazy from swarmlet.engine.health.urls import call_url
 
 logger = logging.getLogger(__name__)
 

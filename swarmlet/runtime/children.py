@@ -21,6 +21,7 @@ from swarmlet.runtime.logs.pump import READ_BYTES, Poller, Pump
 from swarmlet.runtime.logs.remote import RemoteLog
 from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.terminals import keep_open
+from swarmlet.runtime.zygoteprotocol import EXIT_FILE, LIFE_FILE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
 
     from swarmlet.runtime.cloning import Newborn
 
-LIFE_FILE, EXIT_FILE = "life.json", "exit.json"
 CREATING, CREATED, RUNNING, EXITED = "creating", "created", "running", "exited"
 
 

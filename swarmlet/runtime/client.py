@@ -22,7 +22,7 @@ import trio
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.failures import RuntimeFailure, ZygoteLost
 from swarmlet.runtime.server import DESCRIPTORS_MAX, MESSAGE_BYTES_MAX, UNANSWERED
-from swarmlet.runtime.zygote import PYTHON, SOCKET, VERSION
+from swarmlet.runtime.zygoteprotocol import PYTHON, SOCKET, VERSION
 from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)

@@ -15,10 +15,10 @@ from contextlib import suppress
 
 import trio
 
-from swarmlet.runtime.logs.reader import LogEnd
 from swarmlet.runtime.state import ExitStatus
 from swarmlet.runtime.terminals import keep_open
 from swarmlet.util.waiting import wait_any
+lazy from swarmlet.runtime.logs.reader import LogEnd
 
 
 def _stream_of(fd: int) -> trio.lowlevel.FdStream:

@@ -23,11 +23,11 @@ from typing import Any
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.records import decode, encode
-from swarmlet.runtime.children import EXIT_FILE, LIFE_FILE
 from swarmlet.runtime.pids import seconds_since
 from swarmlet.runtime.rootfs import STATE_FILE
 from swarmlet.runtime.spec import ContainerSpec, Mount
 from swarmlet.runtime.values import changed
+from swarmlet.runtime.zygoteprotocol import EXIT_FILE, LIFE_FILE
 from swarmlet.util.records import dataclass
 
 VERSION = 1

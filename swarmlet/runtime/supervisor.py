@@ -42,9 +42,7 @@ from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
 from swarmlet.runtime.limits import change_limits
 from swarmlet.runtime.logs.entries import Entries
-from swarmlet.runtime.logs.follow import Choice
 from swarmlet.runtime.logs.options import found_server, read_log
-from swarmlet.runtime.logs.reader import LogEnd
 from swarmlet.runtime.makers import Maker, Own
 from swarmlet.runtime.plan import Plan, map_text, reduction
 from swarmlet.runtime.sessions import Pipes, Session, TerminalStream, close_all
@@ -69,6 +67,8 @@ from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
 from swarmlet.util.waiting import Together, run_long
 lazy from swarmlet.runtime.external.maker import Other
+lazy from swarmlet.runtime.logs.follow import Choice
+lazy from swarmlet.runtime.logs.reader import LogEnd
 lazy from swarmlet.runtime.vm.planning import Machines
 
 logger = logging.getLogger(__name__)

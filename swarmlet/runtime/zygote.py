@@ -75,15 +75,13 @@ from swarmlet.runtime.logs.compression import Compressions
 from swarmlet.runtime.logs.pump import Poller
 from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.server import CONNECTIONS_MAX, Clients, Kept
+from swarmlet.runtime.zygoteprotocol import PYTHON, SOCKET, VERSION
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-VERSION = 26
-#: An upgrade of the system removes the last Python, and with it what a zygote loads late.
-PYTHON = "{}.{}".format(*sys.version_info)
-SOCKET, LOCK, LOG = "zygote.sock", "zygote.lock", "zygote.log"
+LOCK, LOG = "zygote.lock", "zygote.log"
 LIST_ITEMS_MAX = 100
 #: Seconds between two looks at an adopted process that its parent has not reaped yet.
 ADOPTED_RETRY = 0.02

@@ -20,6 +20,9 @@ LATER = {
     "http.client": 1.0,
     "difflib": 0.2,
     "swarmlet.images.registry": 0.3,
+    "swarmlet.api.convert.create": 0.6,
+    "swarmlet.runtime.logs.reader": 0.3,
+    "swarmlet.runtime.zygote": 0.2,
     # What only a host in a swarm needs.
     "cryptography": 3.0,
     "raft": 2.5,

@@ -17,7 +17,7 @@ from typing import Any, cast
 import pytest
 import trio
 
-from swarmlet.runtime import client, exits, makers, server, syscalls, table, zygote
+from swarmlet.runtime import client, exits, makers, server, syscalls, table, zygote, zygoteprotocol
 from swarmlet.runtime.failures import RuntimeFailure, ZygoteLost
 from swarmlet.runtime.logs.pump import Poller
 from swarmlet.runtime.plan import Plan, plan
@@ -189,7 +189,9 @@ async def test_an_exec_and_a_terminal_outlive_their_zygote(lab: Lab) -> None:
         await supervisor.remove("c")
 
 
-@pytest.mark.parametrize(("what", "next_"), [("VERSION", zygote.VERSION + 1), ("PYTHON", "4.0")])
+@pytest.mark.parametrize(
+    ("what", "next_"), [("VERSION", zygoteprotocol.VERSION + 1), ("PYTHON", "4.0")]
+)
 async def test_zygote_of_another_version_is_replaced(
     lab: Lab, monkeypatch: pytest.MonkeyPatch, what: str, next_: object
 ) -> None:
@@ -288,7 +290,7 @@ async def test_what_needs_no_answer_gets_none(lab: Lab) -> None:
     async with lab.supervisor():
         connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with connection, contextlib.chdir(lab.run_dir):  # the path is too long for an address
-            connection.connect(zygote.SOCKET)
+            connection.connect(zygoteprotocol.SOCKET)
             for request in (
                 {"op": "forget", "seq": server.UNANSWERED, "id": "c"},
                 {"op": "hello", "seq": 7},

@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from swarmlet.daemon.daemon import lasting_listener
-from swarmlet.runtime import client, table, zygote
+from swarmlet.runtime import client, table
 from tests.runtime.lab import Lab
 
 pytestmark = pytest.mark.level4
@@ -38,7 +38,7 @@ async def test_it_turns_clients_away_between_daemons_and_lasts_through_an_upgrad
         async def greet_once(connection, rescue):
             monkeypatch.setattr(table, "greet", client.greet)
             with monkeypatch.context() as newer:
-                newer.setattr(client, "VERSION", zygote.VERSION + 1)
+                newer.setattr(client, "VERSION", client.VERSION + 1)
                 return await client.greet(connection, rescue)
 
         monkeypatch.setattr(table, "greet", greet_once)
@@ -74,7 +74,7 @@ async def test_other_descriptors_last_through_an_upgrade_too(lab: Lab, monkeypat
     async def greet_once(connection, rescue):
         monkeypatch.setattr(table, "greet", client.greet)
         with monkeypatch.context() as newer:
-            newer.setattr(client, "VERSION", zygote.VERSION + 1)
+            newer.setattr(client, "VERSION", client.VERSION + 1)
             return await client.greet(connection, rescue)
 
     monkeypatch.setattr(table, "greet", greet_once)

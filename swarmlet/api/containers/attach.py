@@ -9,23 +9,23 @@ from functools import partial
 
 import trio
 
-from swarmlet.api.containers.logoptions import LogOptions, write_entries
 from swarmlet.api.containers.lookup import find_container, tell
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.containers.streams import Wanted, carry, read_keys
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
-from swarmlet.docker.multiplexing import content_type
 from swarmlet.engine.container import Attacher
 from swarmlet.engine.errors import NoSuch
-from swarmlet.engine.lookup import Found
 from swarmlet.http.exchange import Answer, ApiError, RawStream, Upgraded
 from swarmlet.http.websocket import WebSocketStream, accept
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.logs.follow import read_pieces
-from swarmlet.runtime.logs.reader import LogEnd, end_of
 from swarmlet.runtime.sessions import Session
 from swarmlet.util.waiting import wait_any
+lazy from swarmlet.api.containers.logoptions import LogOptions, write_entries
+lazy from swarmlet.api.containers.streams import Wanted, carry, read_keys
+lazy from swarmlet.docker.multiplexing import content_type
+lazy from swarmlet.engine.lookup import Found
+lazy from swarmlet.runtime.logs.follow import read_pieces
+lazy from swarmlet.runtime.logs.reader import LogEnd, end_of
 
 
 async def attach_websocket(call: Call) -> Answer:

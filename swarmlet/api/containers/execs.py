@@ -23,12 +23,9 @@ import trio
 from swarmlet.api.containers.exectable import Exec
 from swarmlet.api.containers.lookup import find_container, tell
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.containers.streams import CHUNK_BYTES, ClientLeft, Wanted, carry, read_keys
-from swarmlet.api.convert.create import CONSOLE_SIDE_MAX, read_console
 from swarmlet.api.http.call import Call, Handler, Route
 from swarmlet.api.http.forwarding import forward
 from swarmlet.api.http.rights import Right
-from swarmlet.docker.multiplexing import STDOUT, content_type, encode_frame
 from swarmlet.engine.errors import (
     EXEC_FAILED,
     NOT_EXECUTABLE,
@@ -53,6 +50,9 @@ from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import User
 from swarmlet.runtime.state import ExitStatus
+lazy from swarmlet.api.containers.streams import CHUNK_BYTES, ClientLeft, Wanted, carry, read_keys
+lazy from swarmlet.api.convert.create import CONSOLE_SIDE_MAX, read_console
+lazy from swarmlet.docker.multiplexing import STDOUT, content_type, encode_frame
 
 #: What a process may write after its client has gone. Then its pipe breaks: `exec box yes | head`
 #: must not keep the daemon busy for ever.

@@ -17,13 +17,11 @@ from typing import TYPE_CHECKING
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.lookup import find_container, tell
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.convert.commit import with_given
 from swarmlet.api.host.images import read_asked_name, tell_of_image
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
 from swarmlet.engine.errors import NoSuch
 from swarmlet.engine.files.rootfs import Subject
-from swarmlet.engine.lookup import Found
 from swarmlet.engine.spec import as_image
 from swarmlet.engine.tasks import AnyContainer
 from swarmlet.http.exchange import (
@@ -42,7 +40,9 @@ from swarmlet.http.serving import BODY_SECONDS
 from swarmlet.images.peers import complete_image
 from swarmlet.images.reference import parse_reference
 from swarmlet.util.waiting import Stopped, run_unless
+lazy from swarmlet.api.convert.commit import with_given
 lazy from swarmlet.engine.files import archives
+lazy from swarmlet.engine.lookup import Found
 
 if TYPE_CHECKING:
     from swarmlet.engine.files.archives import PathStat

@@ -15,16 +15,7 @@ from swarmlet.api.containers.execs import terminal_size
 from swarmlet.api.containers.lookup import find_container, tell
 from swarmlet.api.containers.recreate import forget_given_macs
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.convert.containers import write_host_config
-from swarmlet.api.convert.create import (
-    discarded_addresses,
-    discarded_of_host,
-    discarded_of_kernel,
-    read_create,
-    read_restart,
-)
 from swarmlet.api.convert.hostconfigspelling import with_empty_as_sent
-from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
 from swarmlet.api.convert.vms import discarded_in_machine
 from swarmlet.api.host.images import read_asked_platform
 from swarmlet.api.http.call import Call, Route
@@ -32,7 +23,6 @@ from swarmlet.api.http.rights import Right
 from swarmlet.engine.errors import NoSuch, not_running
 from swarmlet.engine.images import choose_image, platform_notices
 from swarmlet.engine.logoptions import SCHEMES
-from swarmlet.engine.lookup import Found
 from swarmlet.engine.records import (
     HOST_NETWORK,
     NO_NETWORK,
@@ -50,6 +40,16 @@ from swarmlet.runtime.external.programs import notices
 from swarmlet.runtime.spec import signal_number
 from swarmlet.util.waiting import Turns
 lazy from swarmlet.api.containers.logservers import server_notices
+lazy from swarmlet.api.convert.containers import write_host_config
+lazy from swarmlet.api.convert.create import (
+    discarded_addresses,
+    discarded_of_host,
+    discarded_of_kernel,
+    read_create,
+    read_restart,
+)
+lazy from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
+lazy from swarmlet.engine.lookup import Found
 
 #: Longest that `stop` may wait for a container: more is for ever.
 GRACE_MAX = 100_000_000

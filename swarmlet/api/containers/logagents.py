@@ -12,14 +12,14 @@ from contextlib import aclosing
 from dataclasses import replace
 from io import BytesIO
 
-from swarmlet.api.containers.logoptions import LAST_MOMENT, LogOptions, write_details
-from swarmlet.docker.multiplexing import split_frames
 from swarmlet.docker.times import parse_nanoseconds
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import NANOSECONDS
 from swarmlet.http.exchange import Request
 from swarmlet.runtime.logs.entries import Entries
 from swarmlet.runtime.logs.jsonfile import timestamp
+lazy from swarmlet.api.containers.logoptions import LAST_MOMENT, LogOptions, write_details
+lazy from swarmlet.docker.multiplexing import split_frames
 
 #: No line is moved so far from its time in the file: one read of a pipe has 16,384 lines at most.
 SPREAD_SECONDS = 0.001

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.host.batches import in_turns
-from swarmlet.engine.lookup import Found
 from swarmlet.engine.records import event_attributes
 from swarmlet.images.reference import Digest
+lazy from swarmlet.engine.lookup import Found
 
 
 def find_container(node: LocalNode, reference: str) -> Found:

@@ -13,22 +13,8 @@ from typing import Any
 
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.logagents import LineTimes, chunks_for
-from swarmlet.api.containers.logoptions import (
-    LogOptions,
-    parse_log_options,
-    write_entries,
-    write_runs,
-)
 from swarmlet.api.containers.lookup import containers_in_turns, find_container
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.convert.containers import (
-    Around,
-    health_of,
-    on_main_network,
-    write_container,
-    write_row,
-)
-from swarmlet.api.convert.images import write_used_manifest
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.filters import (
     Filters,
@@ -40,9 +26,7 @@ from swarmlet.api.http.filters import (
     with_pattern,
 )
 from swarmlet.api.http.rights import Right
-from swarmlet.docker.multiplexing import content_type
 from swarmlet.engine.errors import NoSuch
-from swarmlet.engine.lookup import Found
 from swarmlet.engine.networks.ports import parse_exposed
 from swarmlet.engine.records import BUILT_IN_IDS
 from swarmlet.engine.taskids import (
@@ -69,11 +53,27 @@ from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import NotFound
 from swarmlet.runtime.logs.entries import Entries
-from swarmlet.runtime.logs.follow import LogCut
 from swarmlet.runtime.rootfs import Place, upper_of
 from swarmlet.runtime.state import ContainerState
 from swarmlet.util.numerals import SHORT_ID, is_number
 lazy from swarmlet.api.containers.logbundle import BundledLogs
+lazy from swarmlet.api.containers.logoptions import (
+    LogOptions,
+    parse_log_options,
+    write_entries,
+    write_runs,
+)
+lazy from swarmlet.api.convert.containers import (
+    Around,
+    health_of,
+    on_main_network,
+    write_container,
+    write_row,
+)
+lazy from swarmlet.api.convert.images import write_used_manifest
+lazy from swarmlet.docker.multiplexing import content_type
+lazy from swarmlet.engine.lookup import Found
+lazy from swarmlet.runtime.logs.follow import LogCut
 
 FILTERS = (
     "ancestor",

@@ -15,11 +15,9 @@ import trio
 from swarmlet.api.containers.lookup import containers_in_turns, find_container, tell
 from swarmlet.api.containers.queries import listed_ids
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.convert.stats import write_stats
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
 from swarmlet.engine.errors import NoSuch, not_running
-from swarmlet.engine.lookup import Found
 from swarmlet.engine.usage import Reading, sample
 from swarmlet.http.exchange import (
     Answer,
@@ -31,6 +29,8 @@ from swarmlet.http.exchange import (
     json_object_response,
     json_response,
 )
+lazy from swarmlet.api.convert.stats import write_stats
+lazy from swarmlet.engine.lookup import Found
 
 # The processes of a container as `ps -ef` shows them, without ps: small hosts have none.
 #

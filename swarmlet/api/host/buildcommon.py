@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from swarmlet.api.containers.streams import ClientLeft
 from swarmlet.api.host.images import registry_host, tell_of_image
 from swarmlet.api.http.call import ENDED, Call
 from swarmlet.api.http.router import as_api_error
 from swarmlet.http.exchange import Send
 from swarmlet.util.waiting import leaf_of
+lazy from swarmlet.api.containers.streams import ClientLeft
 lazy from swarmlet.api.convert.build import from_query, read_build, read_logins
 lazy from swarmlet.build.errors import BuildError
 

@@ -13,9 +13,6 @@ from typing import Any
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.lookup import containers_in_turns, users_of_images
 from swarmlet.api.containers.queries import around_of, listed_ids, sizes_of
-from swarmlet.api.convert.containers import write_row
-from swarmlet.api.convert.disk import Usage, write_lists, write_sums
-from swarmlet.api.convert.images import write_image_row
 from swarmlet.api.host.batches import in_turns
 from swarmlet.api.host.images import write_removal
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
@@ -30,6 +27,9 @@ from swarmlet.engine.errors import LocalError, NoSuch
 from swarmlet.http.exchange import Answer, ApiError, json_object_response, json_response
 from swarmlet.images.usage import ImageSummary
 from swarmlet.runtime.failures import RuntimeFailure
+lazy from swarmlet.api.convert.containers import write_row
+lazy from swarmlet.api.convert.disk import Usage, write_lists, write_sums
+lazy from swarmlet.api.convert.images import write_image_row
 lazy from swarmlet.build.usage import IDS, measure
 
 KINDS = ("container", "image", "volume", "build-cache")

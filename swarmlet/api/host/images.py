@@ -15,15 +15,6 @@ import trio
 
 from swarmlet.api.backend import LocalNode, write_shared
 from swarmlet.api.containers.lookup import users_of_images
-from swarmlet.api.convert.images import (
-    CONTAINER_FIELDS,
-    NAMELESS,
-    disk_usage_of,
-    write_descriptor,
-    write_image,
-    write_image_row,
-    write_manifests,
-)
 from swarmlet.api.host.batches import in_turns
 from swarmlet.api.host.progress import Say, progress
 from swarmlet.api.host.prunefilters import parse_until
@@ -31,7 +22,6 @@ from swarmlet.api.host.removedtasks import wait_departed
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.filters import Filters, matches_labels, parse_filters, wants_true
 from swarmlet.api.http.rights import Right
-from swarmlet.engine.lookup import Found
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import (
@@ -66,6 +56,16 @@ from swarmlet.images.reference import (
 from swarmlet.images.tags import REGISTRY_TIMEOUT
 from swarmlet.images.usage import ImageSummary, Removal
 from swarmlet.util.numerals import SHORT_ID
+lazy from swarmlet.api.convert.images import (
+    CONTAINER_FIELDS,
+    NAMELESS,
+    disk_usage_of,
+    write_descriptor,
+    write_image,
+    write_image_row,
+    write_manifests,
+)
+lazy from swarmlet.engine.lookup import Found
 lazy from swarmlet.images.credentials import Credentials
 lazy from swarmlet.images.lookup import look_up, platforms_of
 lazy from swarmlet.images.registry import Registry

@@ -17,25 +17,6 @@ from typing import Any
 from swarmlet.api.backend import LocalNode, LocalState
 from swarmlet.api.containers.lookup import connected_containers, find_container
 from swarmlet.api.containers.recreate import forget_given_macs
-from swarmlet.api.convert.containers import mac_on_bridge
-from swarmlet.api.convert.create import read_endpoint
-from swarmlet.api.convert.localnetwork import (
-    config_source,
-    is_config_only,
-    name_of_built_in,
-    name_warnings,
-    read_local_network,
-    warning_for,
-    with_config,
-    write_built_in,
-    write_config,
-    write_local_network,
-)
-from swarmlet.api.convert.network import (
-    with_warnings,
-    write_assigned,
-    write_status,
-)
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
 from swarmlet.api.http.call import Call, Handler, Route
 from swarmlet.api.http.filters import (
@@ -75,6 +56,25 @@ from swarmlet.network.interfaces import is_own
 from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.waiting import Turns
 lazy from swarmlet.api.cluster import networks as swarm
+lazy from swarmlet.api.convert.containers import mac_on_bridge
+lazy from swarmlet.api.convert.create import read_endpoint
+lazy from swarmlet.api.convert.localnetwork import (
+    config_source,
+    is_config_only,
+    name_of_built_in,
+    name_warnings,
+    read_local_network,
+    warning_for,
+    with_config,
+    write_built_in,
+    write_config,
+    write_local_network,
+)
+lazy from swarmlet.api.convert.network import (
+    with_warnings,
+    write_assigned,
+    write_status,
+)
 
 VALUES = {"type": "builtin|custom"}
 #: The leader's time to send its networks; the list is also useful without them.

@@ -39,7 +39,6 @@ from swarmlet.engine.records import VolumeRecord
 from swarmlet.engine.volumes.fileservers import touch
 from swarmlet.engine.volumes.mounts import volume_in_place
 from swarmlet.engine.volumes.options import DRIVER, check_driver, masked
-from swarmlet.engine.volumes.populate import is_empty, settle
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import (
     Answer,
@@ -65,6 +64,7 @@ lazy from swarmlet.engine.files import archives
 lazy from swarmlet.engine.files.rootfs import Folder
 lazy from swarmlet.engine.volumes.backup import SETTLED_NS, send_backup, writers_of
 lazy from swarmlet.engine.volumes.fingerprint import survey
+lazy from swarmlet.engine.volumes.populate import is_empty, settle
 lazy from swarmlet.engine.volumes.precopy import write_part
 lazy from swarmlet.manager.volumeoptions import read_replication
 

@@ -26,7 +26,6 @@ import trio
 
 from swarmlet.docker.times import duration
 from swarmlet.engine.health.config import address_of, command_of, ends_with_its_program
-from swarmlet.engine.health.urls import ask_url
 from swarmlet.engine.records import Health
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import Healthcheck
@@ -39,6 +38,7 @@ from swarmlet.runtime.state import ContainerState, ExitStatus, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import UnusableTemplate
+lazy from swarmlet.engine.health.urls import ask_url
 
 # What a program wrote for a terminal, made fit to be quoted in a task's status.
 

@@ -27,19 +27,19 @@ from swarmlet.engine.volumes.mounts import (
     wait_for_disks,
     wait_for_replicated,
 )
-from swarmlet.engine.volumes.populate import (
-    fill_volume,
-    is_empty,
-    refusing_to_be_filled,
-    settle,
-    with_directory,
-)
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.model import ACCESS, ALL
 from swarmlet.model.replicatedvolumes import asks_for_copies
 from swarmlet.runtime.subpath import make_part
 from swarmlet.util.numerals import is_number
 from swarmlet.util.waiting import run_stoppable
+lazy from swarmlet.engine.volumes.populate import (
+    fill_volume,
+    is_empty,
+    refusing_to_be_filled,
+    settle,
+    with_directory,
+)
 
 
 def create_volumes(volumes: Volumes, points: Iterable[MountPoint]) -> list[str]:

@@ -25,7 +25,6 @@ import trio
 
 from swarmlet.files.malloc import moving_files
 from swarmlet.runtime import syscalls
-from swarmlet.runtime.children import EXIT_FILE
 from swarmlet.runtime.logs.entries import Entries, parse_entries
 from swarmlet.runtime.logs.reader import (
     READ_BYTES,
@@ -36,6 +35,7 @@ from swarmlet.runtime.logs.reader import (
     sortable_time,
     time_of,
 )
+from swarmlet.runtime.zygoteprotocol import EXIT_FILE
 from swarmlet.util.waiting import Rounds, run_stoppable, wait_in_crowd
 
 # Waiting for changes in directories, with one instance of inotify(7) for all who wait. Trio.

@@ -13,10 +13,10 @@ import trio
 
 from swarmlet.runtime.failures import NoLog, RuntimeFailure
 from swarmlet.runtime.logs.entries import Entries
-from swarmlet.runtime.logs.follow import read_pieces
 from swarmlet.runtime.spec import LogConfig, LogServer
 from swarmlet.runtime.state import ExitStatus
 from swarmlet.runtime.values import changed
+lazy from swarmlet.runtime.logs.follow import read_pieces
 lazy from swarmlet.runtime.logs.journalreader import PROGRAM, read_journal  # few hosts need it
 
 
