@@ -100,6 +100,12 @@ class UsageHistory:
         self._values.extend(row)
         del self._values[: -STEPS * len(SERIES)]
 
-    def series(self) -> dict[str, list[float]]:
-        """Return each of SERIES, the oldest value first."""
-        return {name: self._values[n :: len(SERIES)].tolist() for n, name in enumerate(SERIES)}
+    def series(self, steps: int = STEPS) -> dict[str, list[float]]:
+        """Return the last *steps* of each of SERIES, the oldest value first."""
+        values = self._values[-max(steps, 1) * len(SERIES) :]
+        return {name: values[n :: len(SERIES)].tolist() for n, name in enumerate(SERIES)}
+
+    def capacity(self) -> dict[str, int]:
+        """Return the most that some of SERIES can be."""
+        last = self._last or HostUsage()
+        return {"CPU": last.cpus, "MemoryBytes": last.memory_bytes, "DiskBytes": last.disk_bytes}

@@ -2,7 +2,8 @@
 
 GET /swarmlet/status    the verdict and the conditions: the leader's, or else what this node knows
 GET /metrics            this node's figures for Prometheus, and on the leader also the swarm's
-GET /swarmlet/usage     what this host has used in the last 24 hours, a value a minute
+GET /swarmlet/usage     what this host has used in the last 24 hours, a value a minute; or in the
+                        last ?minutes=. On a manager, ?node= asks another node
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from swarmlet.api.monitoring import metrics
 from swarmlet.api.monitoring.conditions import assess, backup_schedule, managers_to_spare
 from swarmlet.api.monitoring.site import Site, verdict
 from swarmlet.docker.times import timestamp
-from swarmlet.engine.hostusage import read_usage
+from swarmlet.engine.hostusage import STEPS, read_usage
 from swarmlet.engine.taskids import LABEL_PREFIX, TASK_NAME, sidecar_of
 from swarmlet.http.exchange import Answer, ApiError, Response, json_response
 from swarmlet.http.upstream import CALL_ROUND_TRIPS
 from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.view import View
-from swarmlet.model import Role, Table
+from swarmlet.model import NodeId, Role, Table
 from swarmlet.util.numerals import is_number
 
 #: Seconds that the leader has to answer, besides the round trips. They cover an election.
@@ -169,7 +170,16 @@ async def _add_tasks(call: Call, found: metrics.Metrics) -> None:
 
 
 async def usage(call: Call) -> Answer:
-    return json_response(call.node.usage_history.series())
+    query, here = call.request.query, call.node.status.node_id
+    if query.text("node") not in ("", here):
+        return await answer_as(call, Right.RELAY, _usage_of_node)
+    history = call.node.usage_history
+    series = history.series(query.number("minutes", STEPS))
+    return json_response({**series, "Capacity": history.capacity()})
+
+
+async def _usage_of_node(call: Call) -> Answer:
+    return await forward(call.request, call.node, to=NodeId(call.request.query.text("node")))
 
 
 ROUTES = (
