@@ -18,6 +18,8 @@ NEXT_RELEASE = "0.3.0"
 PACKAGES = ("raft", "overlay", "swarmlet")
 #: Read by swarmlet/__init__.py, so that no command has to ask git or the package's metadata.
 STAMP = "swarmlet/_version.py"
+#: The dashboard's sources. Only what is built from them is installed.
+WEB = "swarmlet/addons/dashboard/web"
 
 
 def stamp(root: Path) -> str:
@@ -38,7 +40,7 @@ def _version_of(root: Path) -> str:
         return f"{NEXT_RELEASE}.dev0+d{_digest(root)}"
     time, name = commit.split()[-2:]
     version = f"{NEXT_RELEASE}.dev{time}+g{name[:7]}"
-    is_changed = _git(root, "status", "--porcelain", "--", *PACKAGES)
+    is_changed = _git(root, "status", "--porcelain", "--", *PACKAGES, f":!{WEB}")
     return f"{version}.d{_digest(root)}" if is_changed else version
 
 
@@ -59,7 +61,8 @@ def _digest(root: Path) -> str:
     digest = hashlib.sha256()
     for path in sorted(path for package in PACKAGES for path in (root / package).rglob("*")):
         name = path.relative_to(root).as_posix()
-        if path.is_file() and name != STAMP and "__pycache__" not in path.parts:
+        is_left_out = name == STAMP or name.startswith(f"{WEB}/") or "__pycache__" in path.parts
+        if not is_left_out and path.is_file():
             digest.update(name.encode() + hashlib.sha256(path.read_bytes()).digest())
     return digest.hexdigest()[:6]
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 #: They judge the source and do not run it; or, as grpcio-tools, serve tests that are left out.
-NOT_RUN = ("ruff", "mypy", "types-", "grpcio-tools")
+NOT_RUN = ("ruff", "mypy", "types-", "grpcio-tools", "playwright")
 
 
 def lowest(pyproject: str) -> list[str]:

@@ -14,9 +14,9 @@ packages_needed="nftables iptables libnftables1 libseccomp2 conntrack iproute2 u
 # What some tests hold us to besides: a registry, the tools that others make images with, other
 # runtimes and an init for them, the WireGuard for kernels without one, a compiler for a stand-in,
 # a file system by FUSE, mkfs.ext4, journald, a TPM with the libraries that systemd needs for it, restic, SQLite,
-# an ACME CA and Prometheus.
+# an ACME CA, Prometheus and a browser.
 packages_of_tests="wireguard-go docker-registry skopeo umoci podman crun runc containerd tini gcc
-  catatonit libc6-dev bindfs e2fsprogs systemd swtpm tpm2-tools restic sqlite3 binutils xz-utils zstd pebble prometheus"
+  catatonit libc6-dev bindfs e2fsprogs systemd swtpm tpm2-tools restic sqlite3 binutils xz-utils zstd pebble prometheus chromium"
 
 # packages NAME...: install those of these Debian packages that are missing.
 packages() {
@@ -179,6 +179,20 @@ clients_environment() {
     unpack docker.io usr/sbin/dockerd "$PWD/$place/bin/dockerd" &&
     cat "${lists[@]}" > $place/installed ||
     { say "no clients to be had: tests/clients is skipped"; rm -rf $place; }
+}
+
+# dashboard_tools: Node.js 26, and what builds and checks the dashboard's pages; anew when their lock file changed.
+dashboard_tools() {
+  local web=swarmlet/addons/dashboard/web major name
+  major=$(node --version 2>/dev/null | grep -oE '[0-9]+' | head -1)
+  if [ "${major:-0}" -lt 26 ]; then
+    from_forge build/node nodejs=26 || die "Node.js 26 is needed to check the dashboard: install it"
+    for name in node npm; do ln -sf "$PWD/build/node/bin/$name" "$venv/bin/$name"; done
+  fi
+  ! cmp -s $web/package-lock.json $web/node_modules/installed || return 0
+  say "npm ci in $web"
+  quietly npm ci --prefix $web || die "npm ci failed: see above"
+  cp $web/package-lock.json $web/node_modules/installed
 }
 
 # from_forge DIR PACKAGE...: install packages of conda-forge in DIR.

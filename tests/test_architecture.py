@@ -47,7 +47,7 @@ MAY_IMPORT = {
     "api": "upgrade http manager agent engine network build images runtime cluster model "
     "transport grpc docker",
     "stack": "api.convert addons.ingress client model docker",
-    "addons": "client http images model grpc docker",
+    "addons": "runtime.syscalls runtime.mounttable stack client http images model grpc docker",
     "upgrade": "model client runtime",
     "setup": "model.nodefacts model.versions upgrade overlay engine network runtime client",
     "cli": "stack addons setup upgrade daemon client api.convert build.patterns images model "
@@ -63,7 +63,12 @@ PURE = tuple(
 )
 IMPURE = {"trio", "time", "socket", "os", "subprocess", "threading", "logging", "secrets"}
 
-SOURCES = [p for package in ("raft", "overlay", "swarmlet") for p in (ROOT / package).rglob("*.py")]
+SOURCES = [
+    path
+    for package in ("raft", "overlay", "swarmlet")
+    for path in (ROOT / package).rglob("*.py")
+    if not path.is_relative_to(ROOT / "swarmlet/addons/dashboard/web")
+]
 TESTS = list((ROOT / "tests").rglob("*.py"))
 #: Each file's text by its path from the root. A test looks at all: one for each would take minutes.
 TEXTS = {p.relative_to(ROOT).as_posix(): p.read_text() for p in (*SOURCES, *TESTS)}

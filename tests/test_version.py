@@ -47,5 +47,8 @@ def test_commits_changes_and_copies_have_their_own_versions(tmp_path: Path) -> N
     assert stamp(root) == changed, "a source distribution keeps its version"
     (root / "PKG-INFO").unlink()
     copied = stamp(root)
+    (web := root / "swarmlet/addons/dashboard/web").mkdir(parents=True)
+    (web / "a.ts").touch()
+    assert stamp(root) == copied, "the dashboard's sources are not installed"
     (root / "swarmlet/a.py").write_text("changed again")
     assert len({changed, copied, stamp(root)}) == 3

@@ -4,6 +4,7 @@ ingress/      an HTTP and HTTPS reverse proxy in front of services
 functions/    a gateway with the API of OpenFaaS
 proxy/        the reverse proxy under those two
 acme/         the client that orders the ingress's certificates
+dashboard/    the web interface, and the API for users on the network
 cri/          the Container Runtime Interface, for a kubelet
 scan/         the packages in an image, and their known vulnerabilities
 backups/      scheduled backups of the swarm and its volumes, with restic

@@ -1,4 +1,4 @@
-"""What `swarmlet ingress` and `swarmlet function` share: enabling their proxies on nodes."""
+"""What `swarmlet ingress`, `function` and `dashboard` share: enabling their proxies on nodes."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ lazy from swarmlet.model.proxies import read_proxy
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
     from swarmlet.model import Proxy
@@ -45,12 +46,7 @@ def enable_proxy(app: App, name: str, title: str, document: dict[str, Any]) -> N
     """Store the settings, and wait until the nodes serve. Raises Failure if one cannot."""
     settings, path = settings_of(name, document), f"/swarmlet/proxies/{name}"
     app.client.post(path, document)
-    until = time.monotonic() + WAIT_SECONDS
-    while True:
-        nodes = app.client.get(path)["Nodes"]
-        if all(node["State"] != "starting" for node in nodes) or time.monotonic() >= until:
-            break
-        time.sleep(LOOK_EVERY)  # noqa: TID251 (the command line has no event loop)
+    nodes = wait_for_nodes(app, path)["Nodes"]
     if running := [node["Name"] for node in nodes if node["State"] == "running"]:
         places = " and ".join(filter(None, (settings.listen, settings.listen_tls)))
         emit(f"{title} listens at {places} on {', '.join(running)}")
@@ -64,6 +60,17 @@ def enable_proxy(app: App, name: str, title: str, document: dict[str, Any]) -> N
         complain(trouble)
     if any(node["State"] == "failed" for node in nodes):
         raise Failure(f"{title} stays enabled, and keeps trying; --listen chooses another port")
+
+
+def wait_for_nodes(app: App, path: str, is_whole: Callable[[Any], bool] = bool) -> Any:
+    """Return the proxy's document once no node is starting it, and the document *is_whole*."""
+    until = time.monotonic() + WAIT_SECONDS
+    while True:
+        found = app.client.get(path)
+        is_settled = all(node["State"] != "starting" for node in found["Nodes"])
+        if (is_settled and is_whole(found)) or time.monotonic() >= until:
+            return found
+        time.sleep(LOOK_EVERY)  # noqa: TID251 (the command line has no event loop)
 
 
 def troubles_of(title: str, nodes: list[dict[str, str]]) -> list[str]:

@@ -75,6 +75,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         "status": ("status:status", "Show whether the swarm is well, and what to do if not"),
         "upgrade": ("upgrade:upgrade", "Upgrade swarmlet on all nodes, or roll that back"),
         "alert": ("", "Send messages when something is wrong"),
+        "dashboard": ("", "Serve a web interface and the API by HTTPS"),
         "node": ("", "Manage the nodes of the swarm"),
         "service": ("", "Manage services: containers that the swarm keeps running"),
         "stack": ("", "Manage stacks: the services of a Compose file"),
@@ -237,6 +238,16 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "ps": ("stack_show:ps", "List the tasks of a stack"),
             "logs": ("stack_show:logs", "Show the logs of a stack"),
             "rm": ("stack_show:rm", "Remove stacks"),
+        },
+    ),
+    "dashboard": (
+        "Serve a web interface and the API by HTTPS.",
+        {
+            "enable": ("dashboard:enable", "Run the dashboard on the managers"),
+            "disable": ("dashboard:disable", "Stop the dashboard"),
+            "status": ("dashboard:status", "Show its address and its certificate's fingerprint"),
+            "invite": ("dashboard:invite", "Print a one-time link that creates a user"),
+            "ca": ("dashboard:ca", "Print the root that signs its certificate"),
         },
     ),
     "ingress": (

@@ -21,7 +21,7 @@ The map
                     metricsserver listenretry
     membership      membership joining founding enrolment admission removal clonednode
     a node          node listeners gossip gossipstate peercalls roots quorum clusterevents
-                    floatingips proxies proxyfeed proxytable
+                    floatingips proxies proxyfeed proxytable dashboard
     a manager       manager raftlog rafttransport logkeys imagepinning autoscaling backuptimer
                     certifier alerting
     disasters       backup recovery splitbrain

@@ -1,4 +1,4 @@
-"""Gets and renews the ingress's certificates. It runs on the leader, once an issuer is enabled.
+"""Gets and renews the certificates of the ingress and the dashboard. It runs on the leader.
 
 manager/certificates.py decides what is due. Each step with an ACME CA is a process of its own
 (addons/acme), and its result is stored before the next one. A leader that was deposed can store
@@ -41,7 +41,7 @@ CHAIN_BYTES_MAX = 24 * 1024
 #: The longest sleep, since the clock may be set; and the pause after a write that failed.
 LOOK_SECONDS, WRITE_PAUSE = 60.0, 5.0
 #: What the plan depends on.
-TABLES = Table.PROXY, Table.CERTIFICATE, Table.SERVICE, Table.SECRET, Table.NODE
+TABLES = Table.PROXY, Table.CERTIFICATE, Table.SERVICE, Table.SECRET, Table.NODE, Table.FLOATING_IP
 
 
 class Certifier:
@@ -92,12 +92,10 @@ class Certifier:
     async def _make_keys(self) -> bool:
         """Return whether one was missing. They are never deleted, since clients trust the root."""
         state = self._store.state
-        if (proxy := state.find(Table.PROXY, INGRESS)) is None:
-            return False
-        keys, new = state.rows(Table.ISSUER_KEY), []
-        if proxy.issuers.directory and ACME not in keys:
+        proxies, keys, new = state.rows(Table.PROXY).values(), state.rows(Table.ISSUER_KEY), []
+        if any(proxy.issuers.directory for proxy in proxies) and ACME not in keys:
             new.append(IssuerKey(id=ACME, key=siteca.new_key()))
-        if proxy.issuers.swarm_ca and SWARM_CA not in keys:
+        if any(map(certificates.needs_swarm_ca, proxies)) and SWARM_CA not in keys:
             assert state.cluster is not None
             root, key = siteca.new_root(state.cluster.id)
             new.append(IssuerKey(id=SWARM_CA, key=key, certificate=root))

@@ -80,6 +80,7 @@ from swarmlet.model import (
     Role,
     Table,
 )
+from swarmlet.model.proxies import DASHBOARD
 from swarmlet.network.interfaces import is_unplugged
 from swarmlet.swim.settings import read_settings
 from swarmlet.transport import FrameStream, Transport
@@ -369,7 +370,8 @@ class Manager:
     async def _certify(self, leadership: Leadership) -> None:
         """The certifier is loaded only in a swarm that has used an issuer."""
         while not self.store.state.rows(Table.ISSUER_KEY) and not any(
-            proxy.issuers.has_any for proxy in self.store.state.rows(Table.PROXY).values()
+            proxy.issuers.has_any or proxy.id == DASHBOARD
+            for proxy in self.store.state.rows(Table.PROXY).values()
         ):
             await self.store.wait_beyond(self.store.state.index)
         await Certifier(leadership).run()

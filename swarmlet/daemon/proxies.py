@@ -1,7 +1,8 @@
-"""Runs the ingress and the function gateway where they are enabled. Loaded only where one is used.
+"""Runs the ingress, the function gateway and the dashboard. Loaded only where one is used.
 
-Each is a helper process (runtime/helperprocess.py), so it outlives the daemon. All that it needs is
-in the stored assignment, so it starts again after a boot without a manager.
+Each is a helper process (runtime/helperprocess.py), so it outlives the daemon. All that the first
+two need is in the stored assignment, so they start again after a boot without a manager.
+dashboard.py says what the third needs.
 """
 
 from __future__ import annotations
@@ -19,12 +20,13 @@ import trio
 from swarmlet.agent.agent import Agent
 from swarmlet.cluster.session import ClusterView, Kind, ProxySecret
 from swarmlet.cluster.store import Store
+from swarmlet.daemon.dashboard import NodeDashboard, remove_files
 from swarmlet.daemon.gossip import NodeGossip
 from swarmlet.daemon.proxyfeed import Follower
 from swarmlet.daemon.proxytable import write_secrets, write_services
 from swarmlet.http.exchange import ApiError
 from swarmlet.model import Issuers, Proxy, Table
-from swarmlet.model.proxies import INGRESS, PROXIES, write_proxy
+from swarmlet.model.proxies import DASHBOARD, FUNCTIONS, INGRESS, PROXIES, write_proxy
 from swarmlet.runtime.helperprocess import HelperProcess, Program
 from swarmlet.util.waiting import Notifier, wait_any
 lazy from swarmlet.manager.routing import SECRET_TABLES, proxy_secrets
@@ -46,6 +48,8 @@ async def _stop(run_dir: Path, name: str) -> None:
         await HelperProcess(run_dir, Program(name, "")).stop()
     except OSError as exc:
         logger.warning("proxy not stopped name=%s reason=%s", name, exc)
+    if name == DASHBOARD:
+        remove_files(run_dir)
 
 
 class NodeProxies:
@@ -63,6 +67,7 @@ class NodeProxies:
         self._agent, self._gossip, self._store = agent, gossip, store
         self._run_dir, self._socket_path = run_dir, socket_path
         self._changed = Notifier()
+        self._dashboard = NodeDashboard(agent, store, run_dir)
         self._followers: dict[Follower, trio.CancelScope] = {}
         self._has_ended = False
         #: A manager's, and the tables that they were read from.
@@ -98,17 +103,19 @@ class NodeProxies:
     def _settings(self, name: str) -> Proxy | None:
         return self._agent.assignment.find(Kind.PROXY, name, Proxy)
 
-    def _arguments(self, name: str) -> tuple[str, ...]:
+    def _arguments(self, name: str) -> tuple[str, ...] | None:
+        """Return () if it is not to run, and None if that is not known yet."""
+        if self._agent.cluster() is None:  # there is no journal, and no manager has spoken
+            return None
         if (settings := self._settings(name)) is None:
             return ()
+        if name == DASHBOARD:
+            return self._dashboard.arguments(settings)
         # Another choice of nodes or of issuers does not restart it.
         document = write_proxy(dataclasses.replace(settings, node_label="", issuers=Issuers()))
         return f"unix://{self._socket_path}", json.dumps(document)
 
     async def _supervise(self, name: str) -> None:
-        # Without a journal nothing is known, and a process that runs stays until a manager speaks.
-        while self._agent.cluster() is None:
-            await self._changed.wait()
         while True:
             arguments = self._arguments(name)
             async with trio.open_nursery() as nursery:
@@ -116,22 +123,28 @@ class NodeProxies:
                     module = f"swarmlet.addons.{name}"
                     program = Program(name, module, arguments, oom_score_adj=OOM_SCORE_ADJ)
                     nursery.start_soon(HelperProcess(self._run_dir, program).run)
-                else:
+                elif arguments is not None:  # while nothing is known, a process that runs stays
                     await _stop(self._run_dir, name)
                 while self._arguments(name) == arguments:
-                    await self._changed.wait()
+                    await self._wait_changed(name)
                 nursery.cancel_scope.cancel()
+
+    async def _wait_changed(self, name: str) -> None:
+        waits = self._dashboard.waits() if name == DASHBOARD and self._settings(name) else []
+        await wait_any([partial(self._changed.wait_beyond, self._changed.rung), *waits])
 
     def state_of(self, name: str) -> tuple[Proxy | None, str | None]:
         """Return its settings here; and why it does not serve, "" if it does, None if it starts."""
         arguments = self._arguments(name)
+        if name == DASHBOARD:
+            return self._settings(name), self._dashboard.error(arguments)
         errors = (one.error for one in self._followers if arguments and one.name == arguments[1])
         return self._settings(name), next(errors, None)
 
     # What they follow.
 
     def _check_told(self) -> None:
-        if self._store() is None and not any(map(self._settings, PROXIES)):
+        if self._store() is None and not any(map(self._settings, (INGRESS, FUNCTIONS))):
             raise ApiError(
                 503,
                 "this node does not know the routes: only managers do, and the nodes on which "

@@ -90,7 +90,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.identifiers import digest_in
 from swarmlet.model.localvolumes import keeps_anonymous_volumes
-from swarmlet.model.proxies import INGRESS, LEVEL, runs_on
+from swarmlet.model.proxies import DASHBOARD, INGRESS, LEVEL, runs_on
 from swarmlet.util.codec import pack
 from swarmlet.util.mapdiff import differing
 from swarmlet.util.records import dataclass
@@ -321,7 +321,12 @@ class Assignments:
         proxies = [row for row in self._state.rows(Table.PROXY).values() if runs_on(row, node)]
         for proxy in proxies:
             yield f"proxy {proxy.id}", partial(self._proxy_items, proxy)
-        is_manager = node is not None and node.role is Role.MANAGER and node.facts.schema >= LEVEL
+        is_new = node is not None and node.facts.schema >= LEVEL
+        is_manager = is_new and node is not None and node.role is Role.MANAGER
+        dashboard = self._state.find(Table.PROXY, DASHBOARD)
+        if dashboard and is_new and not is_manager and self._state.rows(Table.FLOATING_IP):
+            # A worker that holds a floating IP forwards the dashboard's clients to a manager.
+            yield f"proxy {DASHBOARD}", partial(self._proxy_items, dashboard)
         if self._routed and (proxies or is_manager):
             yield "the routes", self._route_items
 

@@ -4,6 +4,9 @@ Each host of a route has one HostCertificate, unless a user's own certificate co
 from the ACME CA if that is enabled and can validate the host. The swarm's CA signs for the others,
 and for those whose order has failed while they have no valid certificate. daemon/certifier.py
 carries the steps out.
+
+The dashboard has one certificate of the swarm's CA for all managers, so that a browser sees the
+same one when a floating IP moves.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.routing import is_served, routed_hosts
 from swarmlet.model import CERTIFICATE, HostCertificate, Proxy, Table
 from swarmlet.model.issuers import SWARM_CA, is_address, is_host, why_not_by_acme
-from swarmlet.model.proxies import INGRESS, runs_on
+from swarmlet.model.proxies import DASHBOARD, INGRESS, certified_name, listeners_of, runs_on
 from swarmlet.model.servercertificates import Validity, read_validity
 
 MINUTE, HOUR, DAY = 60.0, 3600.0, 86400.0
@@ -34,6 +37,8 @@ ISSUED_PAUSE_MAX: Final = 2 * DAY
 TAKE_OVER: Final = 3 * HOUR
 ERROR_CHARACTERS_MAX: Final = 500
 ADDRESSES_MAX: Final = 100
+#: The id of the dashboard's HostCertificate. No host has a blank in its name.
+OF_DASHBOARD: Final = "the dashboard"
 
 
 class Action(enum.Enum):
@@ -62,12 +67,43 @@ def plan(state: ClusterState, now: float) -> list[Step]:
                 for due, action in _steps(proxy, row, now)
                 if is_running or action is Action.SIGN
             )
+    if needs_swarm_ca(state.find(Table.PROXY, DASHBOARD)):
+        steps.append(Step(_dashboard_due(state, now), OF_DASHBOARD, Action.SIGN))
     # The others stay while they are valid, so that a route which comes back needs no new order.
     wanted = {step.host for step in steps if step.due <= max(now, _end_of(rows.get(step.host)))}
     steps += (
         Step(_end_of(row), host, Action.FORGET) for host, row in rows.items() if host not in wanted
     )
     return sorted(steps, key=lambda step: step.due)
+
+
+def needs_swarm_ca(proxy: Proxy | None) -> bool:
+    if proxy is None:
+        return False
+    return not proxy.certificate if proxy.id == DASHBOARD else proxy.issuers.swarm_ca
+
+
+def _dashboard_due(state: ClusterState, now: float) -> float:
+    row: HostCertificate | None = state.find(Table.CERTIFICATE, OF_DASHBOARD)
+    if row is None or row.valid_from > now or not has_dashboard_names(state, row.pem):
+        return 0.0
+    return row.valid_from + RENEW_AFTER * (row.valid_until - row.valid_from)
+
+
+def has_dashboard_names(state: ClusterState, pem: bytes) -> bool:
+    validity = _read(pem, with_addresses=True)
+    return validity is not None and set(names_for(state, OF_DASHBOARD)) <= set(validity.hosts)
+
+
+def dashboard_certificate(state: ClusterState, proxy: Proxy) -> bytes:
+    """Return its chain and key; b"" until it is signed. Raises ValueError with what is wrong."""
+    if not proxy.certificate:
+        row: HostCertificate | None = state.find(Table.CERTIFICATE, OF_DASHBOARD)
+        return row.pem if row else b""
+    for secret in state.rows(Table.SECRET).values():
+        if secret.name == proxy.certificate and not secret.removed:
+            return bytes(secret.data)
+    raise ValueError(f"there is no secret {proxy.certificate[:70]}")
 
 
 def _end_of(row: HostCertificate | None) -> float:
@@ -127,15 +163,23 @@ def _covered_until(state: ClusterState) -> dict[str, float]:
 
 
 @lru_cache(1024)
-def _read(pem: bytes) -> Validity | None:
+def _read(pem: bytes, *, with_addresses: bool = False) -> Validity | None:
     try:
-        return read_validity(pem)
+        return read_validity(pem, with_addresses=with_addresses)
     except ValueError:
         return None
 
 
 def names_for(state: ClusterState, host: str) -> list[str]:
     """A client that uses an address names no host, so the newest of their certificates has all."""
+    if host == OF_DASHBOARD:
+        proxy: Proxy = state.rows(Table.PROXY)[DASHBOARD]
+        managers = [node.facts for node in state.nodes.values() if runs_on(proxy, node)]
+        names = [*proxy.hosts, *sorted(state.rows(Table.FLOATING_IP))]
+        names += (at for at, _, _ in listeners_of(proxy) if at not in ("0.0.0.0", "::"))
+        names += sorted(name for one in managers for name in (one.address, one.hostname))
+        names += "localhost", "127.0.0.1"  # for a tunnel, as with `ssh -L`
+        return list(dict.fromkeys(filter(None, map(certified_name, names))))[:ADDRESSES_MAX]
     if not is_address(host):
         return [host]
     others = {*routed_hosts(state), *state.rows(Table.CERTIFICATE)} - {host}

@@ -701,11 +701,11 @@ class Issuers:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proxy:
-    """The ingress or the function gateway is enabled, with these settings (proxies.py)."""
+    """The ingress, the function gateway or the dashboard is enabled, with these settings."""
 
     table: ClassVar[Table] = Table.PROXY
 
-    id: str  # which of the two
+    id: str  # one of proxies.PROXIES
     version: int = 0
     created_at: float = 0.0
     updated_at: float = 0.0
@@ -717,6 +717,8 @@ class Proxy:
     timeout: float = 0.0  # of a function's call
     callbacks: tuple[str, ...] = ()  # hosts that callbacks may go to although they are local
     issuers: Issuers = Issuers()
+    hosts: tuple[str, ...] = ()  # further names for the dashboard's certificate
+    certificate: str = ""  # the secret with a user's own certificate for the dashboard
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

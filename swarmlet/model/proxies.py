@@ -1,4 +1,4 @@
-"""The settings of the ingress and of the function gateway, which nodes run by themselves. Pure."""
+"""The settings of the ingress, the function gateway and the dashboard, which nodes run. Pure."""
 
 from __future__ import annotations
 
@@ -7,12 +7,18 @@ from typing import Any, Final
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.model.issuers import read_issuers, write_issuers
+from swarmlet.model.issuers import is_host, read_issuers, write_issuers
 from swarmlet.model.objects import Issuers, Node, Proxy
+from swarmlet.model.specs import Role
 
 INGRESS: Final = "ingress"
 FUNCTIONS: Final = "functions"
-PROXIES: Final = INGRESS, FUNCTIONS
+DASHBOARD: Final = "dashboard"
+PROXIES: Final = INGRESS, FUNCTIONS, DASHBOARD
+#: The user and the group of the dashboard's process. Debian and systemd give this id to nobody.
+DASHBOARD_UID: Final = 65529
+#: Of the dashboard's --name.
+HOSTS_MAX: Final = 32
 #: The level that brought them: a node of an older release runs none.
 LEVEL: Final = 25
 #: Of the trusted proxies, and of the hosts for callbacks.
@@ -36,6 +42,8 @@ def parse_listen(text: str, flag: str) -> tuple[str, int]:
 def read_proxy(name: str, document: Any) -> Proxy:
     """Raises SpecError, which names the flag."""
     fields = Fields(document)
+    if name == DASHBOARD:
+        return _read_dashboard(fields)
     proxy = Proxy(
         id=name,
         node_label=fields.text("NodeLabel"),
@@ -74,7 +82,35 @@ def read_proxy(name: str, document: Any) -> Proxy:
     return proxy
 
 
+def _read_dashboard(fields: Fields) -> Proxy:
+    listen, hosts = fields.text("Listen"), fields.texts("Hosts")
+    certificate = fields.text("Certificate")
+    fields.done()
+    if not parse_listen(listen, "--listen")[1]:
+        raise SpecError("--listen", "needs a port other than 0")
+    if hosts and certificate:
+        raise SpecError("--name", "has no effect with --certificate, which has its own names")
+    if len(hosts) > HOSTS_MAX:
+        raise SpecError("--name", f"at most {HOSTS_MAX} can be given")
+    for host in hosts:
+        if not certified_name(host):
+            raise SpecError("--name", f"{host[:60]!r} is not a host name or an address")
+    names = tuple(map(certified_name, hosts))
+    return Proxy(id=DASHBOARD, listen_tls=listen, hosts=names, certificate=certificate)
+
+
+def certified_name(host: str) -> str:
+    """Return a name or an address as a certificate has it; "" if none can."""
+    try:
+        return str(ip_address(host.partition("%")[0]))
+    except ValueError:
+        return host.lower() if is_host(host.lower()) else ""
+
+
 def write_proxy(proxy: Proxy) -> dict[str, Any]:
+    if proxy.id == DASHBOARD:
+        hosts = list(proxy.hosts)
+        return {"Listen": proxy.listen_tls, "Hosts": hosts, "Certificate": proxy.certificate}
     document = {
         "NodeLabel": proxy.node_label,
         "Listen": proxy.listen,
@@ -97,6 +133,8 @@ def runs_on(proxy: Proxy | None, node: Node | None) -> bool:
     """A witness runs none, since it is to hold no data, and the ingress has private keys."""
     if proxy is None or node is None or node.witness or node.facts.schema < LEVEL:
         return False
+    if proxy.id == DASHBOARD:
+        return node.role is Role.MANAGER
     key, has_value, value = proxy.node_label.partition("=")
     labels = node.spec.labels
     return not key or (labels.get(key) == value if has_value else key in labels)

@@ -63,6 +63,12 @@ def check_new(pem: bytes) -> Validity:
     return validity
 
 
+def fingerprint(pem: bytes) -> str:
+    """Return the SHA-256 of the first certificate, as browsers and OpenSSL show it."""
+    first = x509.load_pem_x509_certificates(_text_of(pem).encode())[0]
+    return first.fingerprint(SHA256()).hex(":").upper()
+
+
 def fits(names: Collection[str], host: str) -> bool:
     """Whether one of *names* is *host*, or `*.` and what is behind its first dot."""
     return host in names or f"*.{host.partition('.')[2]}" in names

@@ -1,4 +1,4 @@
-"""The ingress and the function gateway, whose {name} is `ingress` or `functions`.
+"""The ingress, the function gateway and the dashboard. {name} is one of model/proxies.PROXIES.
 
 POST /swarmlet/proxies/{name}            enable it, or replace its settings
 DELETE /swarmlet/proxies/{name}          disable it
@@ -33,10 +33,19 @@ from swarmlet.manager.errors import ControlError
 from swarmlet.manager.kinds import Delete
 from swarmlet.model import Node, Proxy, Replicated, Table
 from swarmlet.model.issuers import SWARM_CA, missing_library
-from swarmlet.model.proxies import FUNCTIONS, LEVEL, PROXIES, read_proxy, runs_on, write_proxy
+from swarmlet.model.proxies import (
+    DASHBOARD,
+    FUNCTIONS,
+    LEVEL,
+    PROXIES,
+    read_proxy,
+    runs_on,
+    write_proxy,
+)
 from swarmlet.model.routes import FUNCTION, FUNCTION_REPLICAS_MAX, FUNCTION_USED
 from swarmlet.util.waiting import for_each
-lazy from swarmlet.manager.certificates import describe
+lazy from swarmlet.manager.certificates import dashboard_certificate, describe, has_dashboard_names
+lazy from swarmlet.model.servercertificates import fingerprint, read_validity
 
 _PATH = "/swarmlet/proxies/{name}"
 #: Seconds that a node has to tell its state, besides the round trips.
@@ -47,13 +56,15 @@ ANSWER_BYTES_MAX = 256 * 1024
 
 def _name_in(call: Call) -> str:
     if (name := call.params["name"]) not in PROXIES:
-        raise ApiError(404, f"the proxies are {' and '.join(PROXIES)}")
+        raise ApiError(404, f"the proxies are {', '.join(PROXIES)}")
     return name
 
 
 async def enable(call: Call) -> None:
     proxy = read_proxy(_name_in(call), await call.request.body.json())
-    levels.require(call.view.state, LEVEL, "the built-in ingress and gateway")
+    levels.require(call.view.state, LEVEL, "the built-in ingress, gateway and dashboard")
+    if proxy.certificate:
+        _check_certificate(call, proxy)
     if proxy.issuers.directory and (missing := missing_library()):
         raise ApiError(400, missing)
     if proxy.issuers.roots:
@@ -64,6 +75,18 @@ async def enable(call: Call) -> None:
         except ssl.SSLError, ValueError, TypeError:
             raise SpecError("--acme-ca", "has no certificate in PEM") from None
     await call.control.put(proxy)
+
+
+def _check_certificate(call: Call, proxy: Proxy) -> None:
+    try:
+        pem = dashboard_certificate(call.view.state, proxy)
+    except ValueError as exc:
+        advice = "create it with `cat chain.pem key.pem | swarmlet secret create NAME -`"
+        raise SpecError("--certificate", f"{exc}; {advice}") from None
+    try:
+        read_validity(pem, with_addresses=True)
+    except ValueError as exc:
+        raise SpecError("--certificate", f"the secret {proxy.certificate} {exc}") from None
 
 
 async def disable(call: Call) -> None:
@@ -82,7 +105,19 @@ async def inspect(call: Call) -> Answer:
             {"Host": host, "Error": error, "NextTry": timestamp(next_try) if next_try else ""}
             for host, error, next_try in describe(view.state, proxy, view.now)
         ]
+    if name == DASHBOARD:
+        document |= _dashboard_certificate(call, proxy)
     return json_response(document)
+
+
+def _dashboard_certificate(call: Call, proxy: Proxy) -> dict[str, Any]:
+    """What a client needs to reach the dashboard and to know it; nothing until that is signed."""
+    with suppress(ValueError):
+        pem = dashboard_certificate(call.view.state, proxy)
+        if proxy.certificate or has_dashboard_names(call.view.state, pem):
+            hosts = read_validity(pem, with_addresses=True).hosts
+            return {"Hosts": list(hosts), "Fingerprint": fingerprint(pem)}
+    return {}
 
 
 async def states_on_nodes(call: Call, proxy: Proxy) -> list[dict[str, str]]:

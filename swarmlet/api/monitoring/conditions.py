@@ -18,7 +18,7 @@ from swarmlet.manager import certificates, encryption
 from swarmlet.manager.rootrotation import is_rotating
 from swarmlet.manager.view import View
 from swarmlet.model import BackupSchedule, Node, NodeId, Proxy, Role, Table, backups
-from swarmlet.model.proxies import INGRESS
+from swarmlet.model.proxies import DASHBOARD, FUNCTIONS, INGRESS
 
 NOTE, WARNING, CRITICAL = Severity
 #: Seconds before its end from which a certificate that nothing will renew is reported.
@@ -47,6 +47,12 @@ _NODE_FAULTS = {
     "Tasks": ("node-tasks", "runs tasks that the managers do not know", "swarmlet ps"),
     "Release": ("node-version", "runs a release that is too old", "swarmlet version"),
     "Error": ("node-error", "cannot be managed", "swarmlet info"),
+}
+#: For each proxy: what to call it, the command that tells more, and how bad it is if none runs.
+_PROXIES = {
+    INGRESS: ("ingress", "swarmlet ingress ls", CRITICAL),
+    FUNCTIONS: ("function gateway", "swarmlet function ls", CRITICAL),
+    DASHBOARD: ("dashboard", "swarmlet dashboard status", WARNING),
 }
 
 
@@ -208,15 +214,12 @@ def _volumes(view: View) -> Iterator[Condition]:
 
 def _proxies(site: Site) -> Iterator[Condition]:
     for name, nodes in site.proxies.items():
-        title, group = (
-            ("ingress", "ingress") if name == INGRESS else ("function gateway", "function")
-        )
+        title, command, severity = _PROXIES[name]
         failed = [f"{node['Name']}: {node['Error']}" for node in nodes if node["State"] == "failed"]
-        command = f"swarmlet {group} ls"
         if not any(node["State"] in ("running", "starting") for node in nodes):
             cause = failed[0] if failed else "no node that is to run it is up"
             yield Condition(
-                "proxy-down", name, CRITICAL, f"the {title} runs on no node", cause, command
+                "proxy-down", name, severity, f"the {title} runs on no node", cause, command
             )
         elif failed:
             summary = f"the {title} has failed on {len(failed)} of {len(nodes)} nodes"

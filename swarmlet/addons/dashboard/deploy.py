@@ -1,0 +1,188 @@
+"""Plans or deploys one uploaded stack, with the rights of the user who has uploaded it.
+
+Standard input has the user's token in its first line, and then JSON:
+
+    {"Name", "Compose": text, "Variables": text of a .env, "Files": {name: Base64}, "Prune",
+     "Confirmed": the "Digest" of the plan that the user has seen; without it nothing is changed}
+
+Each line of output is one of {"Note"}, {"Plan"}, {"Changed"}, {"Deployed"} and {"Error"}.
+The translator is given only the upload, so it sees no file and no variable of this host.
+"""
+
+from __future__ import annotations
+
+import base64
+import errno
+import hashlib
+import json
+import os
+import posixpath
+import resource
+import sys
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from swarmlet.client.sync import Client, ClientError
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.jsontext import parse_json
+from swarmlet.fields.reader import Fields
+from swarmlet.stack.apply import Deployment, Hooks, Plan
+from swarmlet.stack.checks import DeployError
+from swarmlet.stack.compose.environment import PROJECT_NAME, Sources
+from swarmlet.stack.compose.loader import load
+from swarmlet.stack.compose.translate import Stack, write_stack
+from swarmlet.stack.document import Findings, Unreadable
+from swarmlet.stack.plan import Change
+from swarmlet.stack.survey import survey
+
+MEMORY_BYTES_MAX, CPU_SECONDS_MAX = 512 << 20, 60
+#: Where the uploaded files are said to be. A name in capitals gives no stack its name by default.
+FOLDER = "/UPLOAD"
+COMPOSE = "compose.yaml"
+#: For a service that another depends on, and between two looks at it.
+DEPENDENCY_SECONDS, LOOK_EVERY = 300.0, 0.5
+
+
+def tell(**line: Any) -> None:
+    print(json.dumps(line), flush=True)
+
+
+def note(text: str) -> None:
+    tell(Note=text.replace(f"{FOLDER}/", ""))
+
+
+def read_upload(name: str, files: Mapping[str, bytes]) -> Stack:
+    """*files* are by their names, without folders. Raises DeployError."""
+
+    def read(path: str) -> bytes:
+        # A browser does not tell in which folder a file was.
+        is_beside = posixpath.normpath(posixpath.join(FOLDER, path)).startswith(f"{FOLDER}/")
+        if not is_beside or (data := files.get(posixpath.basename(path))) is None:
+            raise FileNotFoundError(errno.ENOENT, "it is not among the uploaded files")
+        return data
+
+    findings, stack = Findings(), None
+    try:
+        sources = Sources(read, {PROJECT_NAME: name} if name else {}, FOLDER)
+        project = load([COMPOSE], sources, findings)
+        if not (name or project.tree.get("name")):
+            raise DeployError("the stack needs a name: type one, or write `name:` in the file")
+        stack = write_stack(project.name, project, findings)
+    except Unreadable as exc:
+        findings.add(exc.finding)
+    for remark in findings.remarks:
+        note(str(remark))
+    if findings.refusals or stack is None:
+        raise DeployError("\n".join(map(str, findings.refusals)))
+    if stack.bound or stack.relative_paths:
+        path = posixpath.relpath(min(stack.relative_paths, default=FOLDER), FOLDER)
+        raise DeployError(
+            f"the mount of {path} is relative to the Compose file, which is on no node; "
+            "use a volume, a config or an absolute path"
+        )
+    for service in stack.builds:
+        note(f"service {service}: `build:` is skipped, so its image must exist already")
+    return stack
+
+
+def digest_of(plan: Plan) -> str:
+    """A new version of a secret or config gets a random name, so only their number counts."""
+    named = ("service", "network")
+    changes = [(one.verb, one.kind, one.name * (one.kind in named)) for one in plan.changes]
+    return hashlib.sha256(json.dumps(changes).encode()).hexdigest()
+
+
+class Dependencies:
+    """The Waiter of a deployment. It waits only for `depends_on`: the page shows the rest."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._ids: dict[str, str] = {}
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        return tuple(self._ids)
+
+    def add(self, id_: str, name: str, *, fresh: bool) -> None:
+        self._ids[name] = id_
+
+    def add_unchanged(self, id_: str, name: str, *, wants_rollback: bool) -> None:
+        self._ids[name] = id_
+
+    def wait_for_dependency(self, name: str) -> None:
+        note(f"waiting for service {name}, on which others depend")
+        id_, until = self._ids.pop(name), time.monotonic() + DEPENDENCY_SECONDS
+        while time.monotonic() < until:
+            for service in self._client.get("/services", status=True, filters={"id": [id_]}):
+                status, mode = service["ServiceStatus"], service["Spec"]["Mode"]
+                if status.get("FailedTasks") and "retried" not in status["Message"]:
+                    raise DeployError(f"job {name} has failed, so the rest was not deployed")
+                if _has_converged(status, mode):
+                    return
+            time.sleep(LOOK_EVERY)  # noqa: TID251 (this process has no event loop)
+        raise DeployError(f"service {name} has not come up, so the rest was not deployed")
+
+    def wait_for_all(self, *, is_last: bool) -> None:
+        self._ids.clear()
+
+
+def _has_converged(status: Mapping[str, Any], mode: Mapping[str, Any]) -> bool:
+    if job := mode.get("ReplicatedJob"):
+        return bool(status["CompletedTasks"] >= (job.get("TotalCompletions") or 1))
+    if "GlobalJob" in mode:
+        return bool(status["CompletedTasks"] and not status["DesiredTasks"])
+    return bool(status["RunningTasks"] >= status["DesiredTasks"])
+
+
+def _write_change(change: Change) -> dict[str, Any]:
+    lines = list(change.lines)
+    return {"Verb": change.verb, "Kind": change.kind, "Name": change.name, "Lines": lines}
+
+
+def run(client: Client, upload: bytes) -> None:
+    """Raises ClientError, SpecError and ValueError."""
+    fields = Fields(parse_json(upload))
+    files = {name: base64.b64decode(data) for name, data in fields.text_map("Files").items()}
+    files[COMPOSE] = fields.text("Compose").encode()
+    if variables := fields.text("Variables"):
+        files[".env"] = variables.encode()
+    read = read_upload(fields.text("Name"), files)
+    stack, changes = survey(client, read, prune=fields.flag("Prune"), note=note, asks_nodes=True)
+    hooks = Hooks(
+        note=note,
+        changed=lambda change: tell(Changed=_write_change(change)),
+        waiter=Dependencies(client),
+    )
+    deployment = Deployment(client, stack, changes, hooks)
+    plan, confirmed = deployment.plan(), fields.text("Confirmed")
+    if plan.faults:
+        raise DeployError("\n".join(plan.faults))
+    if confirmed == digest_of(plan):
+        deployment.run()
+        tell(Deployed=stack.name)
+        return
+    if confirmed:
+        note("nothing was deployed, because the plan has changed; this is the new one")
+    for text in plan.notes:
+        note(text)
+    written = list(map(_write_change, plan.changes))
+    tell(Plan={"Name": stack.name, "Changes": written, "Digest": digest_of(plan)})
+
+
+def main() -> None:
+    os.nice(10)
+    resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+    resource.setrlimit(resource.RLIMIT_CPU, (CPU_SECONDS_MAX, CPU_SECONDS_MAX))
+    token = sys.stdin.buffer.readline().decode().strip()
+    client = Client(sys.argv[1], headers={"Authorization": f"Bearer {token}"})
+    try:
+        run(client, sys.stdin.buffer.read())
+    except (ClientError, SpecError, ValueError) as exc:
+        tell(Error=str(exc).replace(f"{FOLDER}/", ""))
+    except MemoryError:
+        tell(Error="the files need too much memory; use `swarmlet stack deploy`")
+
+
+if __name__ == "__main__":
+    main()

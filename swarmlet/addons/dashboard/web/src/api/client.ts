@@ -1,0 +1,147 @@
+/** Calls the API with the browser's session. Nothing else knows where the API is. */
+
+import { signal } from "@preact/signals";
+import type { Role } from "./types.ts";
+
+/** What stands before each of the API's paths. Those below /ui/ are the dashboard's own. */
+const API_BASE = "";
+const KEY_ITEM = "swarmlet-session-key";
+/** Longer than a watch waits, and than an election takes. */
+const READ_SECONDS = 18;
+const WRITE_SECONDS = 120;
+
+/** Undefined until the daemon has said whether the stored session is valid. */
+export const user = signal<{ Name: string; Role: Role } | null | undefined>(
+  localStorage.getItem(KEY_ITEM) ? undefined : null,
+);
+/** Why the user has to sign in again. */
+export const signedOutBecause = signal("");
+
+export class ApiError extends Error {
+  /** 0 if no answer came. */
+  readonly status: number;
+
+  constructor(status: number, message: string) {
+    super(message);
+    this.status = status;
+  }
+
+  get isDisconnected(): boolean {
+    return this.status === 0 || this.status === 502;
+  }
+}
+
+/** A path whose values are escaped: path`/services/${name}`. */
+export function path(parts: TemplateStringsArray, ...values: (string | number)[]): string {
+  return String.raw(parts, ...values.map(encodeURIComponent));
+}
+
+function url(target: string): string {
+  return target.startsWith("/ui/") ? target : API_BASE + target;
+}
+
+/** The key unmasks the session's cookie (sessions.py). Other tabs may have replaced both. */
+function key(): string {
+  return localStorage.getItem(KEY_ITEM) ?? "";
+}
+
+/** Returns the answer as soon as its head is here. Throws ApiError. */
+export async function open(
+  method: string,
+  target: string,
+  body?: unknown,
+  abort?: AbortSignal,
+): Promise<Response> {
+  const sentKey = key();
+  let response: Response;
+  try {
+    response = await fetch(url(target), {
+      method,
+      headers: { "Swarmlet-Session-Key": sentKey, "Content-Type": "application/json" },
+      body: body === undefined ? null : JSON.stringify(body),
+      signal: abort ?? null,
+    });
+  } catch {
+    throw lost(method);
+  }
+  if (response.ok) return response;
+  const refusal = await response.json().catch(() => ({}));
+  if (response.status === 401 && user.value !== null && sentKey === key()) {
+    endSession("Your session has ended. Sign in again.");
+  }
+  throw new ApiError(response.status, refusal.message ?? `the answer was ${response.status}`);
+}
+
+function lost(method: string): ApiError {
+  const outcome = method === "GET" ? "" : "; check whether the change was made before repeating it";
+  return new ApiError(0, `the manager does not answer${outcome}`);
+}
+
+/** Returns the whole answer, with the daemon's warning if it has one. Throws ApiError. */
+export async function read(method: string, target: string, body?: unknown, abort?: AbortSignal) {
+  const late = AbortSignal.timeout(1000 * (method === "GET" ? READ_SECONDS : WRITE_SECONDS));
+  const response = await open(method, target, body, abort ? AbortSignal.any([abort, late]) : late);
+  const text = await response.text().catch(() => {
+    throw lost(method);
+  });
+  return { text, warning: response.headers.get("Warning") ?? "" };
+}
+
+export async function call<T = undefined>(
+  method: string,
+  target: string,
+  body?: unknown,
+  abort?: AbortSignal,
+): Promise<T> {
+  const { text } = await read(method, target, body, abort);
+  return text.trim() ? JSON.parse(text) : (undefined as T);
+}
+
+export function openSocket(target: string): WebSocket {
+  const socket = new WebSocket(`wss://${location.host}${url(target)}`, ["swarmlet", key()]);
+  socket.binaryType = "arraybuffer";
+  return socket;
+}
+
+// The session.
+
+interface Session {
+  User: { Name: string; Role: Role };
+  Key: string;
+}
+
+export async function signIn(how: "session" | "invitation", form: object): Promise<void> {
+  const session = await call<Session>("POST", `/ui/api/${how}`, form);
+  localStorage.setItem(KEY_ITEM, session.Key);
+  signedOutBecause.value = "";
+  user.value = session.User;
+}
+
+/** Asks whom the stored session belongs to, and which role that user has now. */
+export async function checkSession(): Promise<void> {
+  const { User } = await call<Session>("GET", "/swarmlet/sessions/current");
+  if (key() && (User.Name !== user.value?.Name || User.Role !== user.value.Role)) user.value = User;
+}
+
+export async function signOut(): Promise<void> {
+  // Without its key the cookie is of no use, also if no manager hears of the sign-out.
+  await call("DELETE", "/ui/api/session", undefined, AbortSignal.timeout(5000)).catch(() => {});
+  endSession("");
+}
+
+export function endSession(reason: string): void {
+  localStorage.removeItem(KEY_ITEM);
+  signedOutBecause.value = reason;
+  user.value = null;
+}
+
+const ROLES: Role[] = ["viewer", "operator", "admin"];
+
+/** Only for what to offer. The daemon decides what is allowed. */
+export function may(role: Role): boolean {
+  return !!user.value && ROLES.indexOf(user.value.Role) >= ROLES.indexOf(role);
+}
+
+addEventListener("storage", (event) => {
+  if (event.key === KEY_ITEM) user.value = event.newValue ? undefined : null;
+});

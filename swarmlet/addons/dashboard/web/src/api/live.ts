@@ -1,0 +1,204 @@
+/**
+ * Keeps the documents that are on the screen up to date.
+ *
+ * One long poll of /swarmlet/watch says when anything has changed, and then they are read again.
+ * What changes without a write, such as a node's usage, is read at intervals. A hidden tab asks
+ * for nothing, also because a browser has only six connections to a host for all of its tabs.
+ */
+
+import { computed, effect, signal } from "@preact/signals";
+import { useEffect } from "preact/hooks";
+import { ApiError, call, checkSession, read, user } from "./client.ts";
+import type { Node, Service, Status, Task } from "./types.ts";
+
+const KINDS = ["service", "task", "node", "volume", "proxy", "alert", "user", "history"];
+const WATCH = `/swarmlet/watch?wait=10&${KINDS.map((kind) => `kind=${kind}`).join("&")}`;
+/** The pause after a change, in milliseconds. It grows with the time that the answers took. */
+const PAUSE_MIN = 150;
+const RETRY = 2000;
+/** Documents that are kept for views that were left, so that Back shows them at once. */
+const KEPT_MAX = 40;
+
+export interface Live<T> {
+  data?: T;
+  error?: ApiError;
+  /** Why the data may be old. */
+  doubt?: string;
+}
+
+interface Refresh {
+  /** Seconds between two reads if nothing causes one. */
+  every?: number;
+  /** Whether a change in the swarm causes one. */
+  watched?: boolean;
+}
+
+class Resource {
+  readonly state = signal<Live<unknown>>({});
+  readonly target: string;
+  readonly refresh: Refresh;
+  users = 0;
+  readAt = 0;
+  #text = "";
+  #reading: Promise<void> | undefined;
+  #isOutdated = false;
+
+  constructor(target: string, refresh: Refresh) {
+    this.target = target;
+    this.refresh = refresh;
+  }
+
+  get isDue(): boolean {
+    const { error, doubt } = this.state.peek();
+    const isTroubled = doubt || (error && (error.status === 0 || error.status >= 500));
+    const every = isTroubled ? 2 * RETRY : 1000 * (this.refresh.every ?? Infinity);
+    return !this.#reading && performance.now() - this.readAt >= every;
+  }
+
+  /** A read that is under way may have missed the change, so another one follows it. */
+  load(): Promise<void> {
+    this.#isOutdated = true;
+    this.#reading ??= (async () => {
+      while (this.#isOutdated) {
+        this.#isOutdated = false;
+        await this.#read();
+      }
+      this.#reading = undefined;
+    })();
+    return this.#reading;
+  }
+
+  async #read(): Promise<void> {
+    const before = this.state.peek();
+    try {
+      const { text, warning } = await read("GET", this.target);
+      const doubt = warning.match(/may be old: (.*)"$/)?.[1];
+      if (text !== this.#text || before.error || before.doubt !== doubt) {
+        this.state.value = { data: text === this.#text ? before.data : JSON.parse(text), doubt };
+        this.#text = text;
+      }
+    } catch (thrown) {
+      const error = thrown instanceof ApiError ? thrown : new ApiError(500, String(thrown));
+      const isGone = error.status >= 400 && error.status < 500;
+      if (isGone) this.#text = "";
+      this.state.value = { data: isGone ? undefined : before.data, error };
+    }
+    this.readAt = performance.now();
+  }
+}
+
+const resources = new Map<string, Resource>();
+const shown = signal<Resource[]>([]);
+
+export const isVisible = signal(!document.hidden);
+document.addEventListener("visibilitychange", () => {
+  isVisible.value = !document.hidden;
+});
+
+/** When the manager has last answered, once it does not any more. */
+export const lostSince = signal<number | undefined>(undefined);
+
+/** Why something on the screen may be old although the manager answers; else "". */
+export const doubt = computed(() => {
+  const states = shown.value.filter((one) => one.refresh.watched).map((one) => one.state.value);
+  const reasons = states.map((one) => one.doubt ?? (one.data ? one.error?.message : undefined));
+  return reasons.find(Boolean) ?? "";
+});
+
+/** The document at *target*, kept up to date while the component is mounted. */
+export function useLive<T>(target: string, refresh: Refresh = { watched: true }): Live<T> {
+  const resource = resources.get(target) ?? new Resource(target, refresh);
+  resources.set(target, resource);
+  useEffect(() => {
+    if (resource.users++ === 0) resource.load();
+    list();
+    return () => {
+      resource.users--;
+      list();
+    };
+  }, [resource]);
+  return resource.state.value as Live<T>;
+}
+
+function list(): void {
+  const all = [...resources.values()];
+  shown.value = all.filter((one) => one.users > 0);
+  const left = all.filter((one) => one.users === 0 && one.readAt > 0);
+  for (const one of left.slice(0, -KEPT_MAX)) resources.delete(one.target);
+}
+
+/** Reads again what a change may concern. */
+export async function reload(): Promise<void> {
+  const watched = shown.peek().filter((one) => one.refresh.watched);
+  await Promise.all(watched.map((one) => one.load()));
+}
+
+export function sleep(milliseconds: number): Promise<void> {
+  return new Promise((resolve) => setTimeout(resolve, milliseconds));
+}
+
+async function watch(abort: AbortSignal): Promise<void> {
+  let cursor = "";
+  let heardAt = Date.now();
+  while (!abort.aborted) {
+    try {
+      const target = `${WATCH}&since=${encodeURIComponent(cursor)}`;
+      const { Cursor } = await call<{ Cursor: string }>("GET", target, undefined, abort);
+      [heardAt, lostSince.value] = [Date.now(), undefined];
+      if (Cursor === cursor) continue;
+      checkSession().catch(() => {}); // the user's role may be what has changed
+      cursor = Cursor;
+      const began = performance.now();
+      await Promise.race([reload(), sleep(RETRY)]);
+      await sleep(Math.max(PAUSE_MIN, performance.now() - began));
+    } catch (error) {
+      if (abort.aborted) return;
+      cursor = "";
+      if (error instanceof ApiError && error.isDisconnected) {
+        lostSince.value = heardAt;
+      } else {
+        // There is no leader to watch, but the manager still tells what it knows.
+        [heardAt, lostSince.value] = [Date.now(), undefined];
+        await reload();
+      }
+      await sleep(RETRY);
+    }
+  }
+}
+
+/** The time in milliseconds, for texts such as "5 min ago". */
+export const now = signal(Date.now());
+const identity = computed(() => user.value && `${user.value.Name} ${user.value.Role}`);
+
+// What one user or role was shown is not for the next.
+effect(() => {
+  if (!identity.value) resources.clear();
+});
+
+effect(() => {
+  if (!identity.value || !isVisible.value) return;
+  const stop = new AbortController();
+  watch(stop.signal);
+  now.value = Date.now();
+  const timers = [
+    setInterval(() => {
+      for (const one of shown.peek()) if (one.isDue) one.load();
+    }, 1000),
+    setInterval(() => {
+      now.value = Date.now();
+    }, 10_000),
+  ];
+  return () => {
+    stop.abort();
+    timers.forEach(clearInterval);
+  };
+});
+
+export const useStatus = () => useLive<Status>("/swarmlet/status", { watched: true, every: 15 });
+export const useNodes = () => useLive<Node[]>("/nodes");
+export const useServices = () => useLive<Service[]>("/services?status=1");
+
+/** *filters* are the API's, such as {service: [id]}. */
+export function useTasks(filters: Record<string, string[]> = {}): Live<Task[]> {
+  return useLive(`/tasks?brief=1&filters=${encodeURIComponent(JSON.stringify(filters))}`);
+}

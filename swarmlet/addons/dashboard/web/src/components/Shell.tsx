@@ -1,0 +1,211 @@
+/** What is around every view: the navigation, the account, and the state of the connection. */
+
+import {
+  Bell,
+  Box,
+  Boxes,
+  CircleUser,
+  Gauge,
+  HardDrive,
+  History,
+  Layers,
+  LogOut,
+  type LucideIcon,
+  Menu,
+  Moon,
+  Server,
+  Signpost,
+  Sun,
+  Users,
+  X,
+} from "lucide-preact";
+import { useEffect, useRef, useState } from "preact/hooks";
+import { useLocation } from "preact-iso/router";
+import { may, signOut, user } from "../api/client.ts";
+import { doubt, lostSince, useStatus } from "../api/live.ts";
+import { capitalized, clock } from "../lib/format.ts";
+import { link } from "../lib/links.ts";
+import { isDark, theme } from "../lib/theme.ts";
+import { Toasts } from "./Action.tsx";
+import { Message, Notice, type Parent } from "./basics.tsx";
+
+type Item = [label: string, href: string, icon: LucideIcon];
+
+const GROUPS: [string, Item[]][] = [
+  ["", [["Overview", link(""), Gauge]]],
+  [
+    "Workloads",
+    [
+      ["Stacks", link("stacks"), Layers],
+      ["Services", link("services"), Boxes],
+      ["Tasks", link("tasks"), Box],
+    ],
+  ],
+  [
+    "Site",
+    [
+      ["Nodes", link("nodes"), Server],
+      ["Volumes", link("volumes"), HardDrive],
+      ["Routes", link("routes"), Signpost],
+    ],
+  ],
+  [
+    "Operations",
+    [
+      ["Alerts", link("alerts"), Bell],
+      ["History", link("history"), History],
+      ["Users", link("users"), Users],
+    ],
+  ],
+];
+
+function asset(rel: string): string {
+  return document.querySelector<HTMLLinkElement>(`link[rel=${rel}]`)?.href ?? "";
+}
+
+export const LICENSES = asset("license");
+
+export function Brand() {
+  return (
+    <span class="brand">
+      <img src={asset("icon")} alt="" width="28" height="28" />
+      swarmlet
+    </span>
+  );
+}
+
+export function Shell({ children }: Parent) {
+  const { path, wasPush } = useLocation() as ReturnType<typeof useLocation> & { wasPush: boolean };
+  const [isMenuOpen, setMenuOpen] = useState(false);
+  const main = useRef<HTMLElement>(null);
+  const shownPath = useRef(path);
+  useEffect(() => {
+    setMenuOpen(false);
+    // As after loading a page, a screen reader goes on at the new content.
+    if (path !== shownPath.current) main.current?.focus({ preventScroll: !wasPush });
+    shownPath.current = path;
+  }, [path, wasPush]);
+  return (
+    <div class="shell">
+      <header class={isMenuOpen ? "sidebar open" : "sidebar"}>
+        <button type="button" class="skip" onClick={() => main.current?.focus()}>
+          Skip to the content
+        </button>
+        <div class="sidebar-top">
+          <a href={link("")} aria-label="swarmlet, overview">
+            <Brand />
+          </a>
+          <Connection />
+          <button
+            type="button"
+            class="icon menu"
+            aria-label="Menu"
+            aria-expanded={isMenuOpen}
+            onClick={() => setMenuOpen(!isMenuOpen)}
+          >
+            {isMenuOpen ? <X /> : <Menu />}
+          </button>
+        </div>
+        <Navigation path={path} onChoose={() => setMenuOpen(false)} />
+        <Account />
+      </header>
+      <main ref={main} tabIndex={-1} class={lostSince.value ? "offline" : undefined}>
+        <Banner />
+        {children}
+      </main>
+      <Toasts />
+    </div>
+  );
+}
+
+function Navigation({ path, onChoose }: { path: string; onChoose: () => void }) {
+  const status = useStatus().data;
+  const problems = status?.Conditions.filter((one) => one.Severity !== "note").length ?? 0;
+  const section = (href: string) =>
+    href.replace(link("deploy"), link("stacks")).split("/")[2] ?? "";
+  return (
+    <nav aria-label="Main">
+      {GROUPS.map(([title, items]) => (
+        <div key={title}>
+          {title && <p>{title}</p>}
+          {items
+            .filter(([, href]) => href !== link("users") || may("admin"))
+            .map(([label, href, Icon]) => (
+              <a
+                key={href}
+                href={href}
+                aria-current={section(href) === section(path) ? "page" : undefined}
+                onClick={onChoose}
+              >
+                <Icon />
+                {label}
+                {href === link("") && problems > 0 && (
+                  <span class={`count ${status?.Verdict}`}>
+                    {problems}
+                    <span class="hidden"> problems</span>
+                  </span>
+                )}
+              </a>
+            ))}
+        </div>
+      ))}
+    </nav>
+  );
+}
+
+function Account() {
+  const other = isDark.value ? "light" : "dark";
+  const switchTheme = () => {
+    theme.value = other;
+  };
+  return (
+    <div class="account">
+      <a href={link("account")}>
+        <CircleUser />
+        <span>
+          <b>{user.value?.Name}</b>
+          <small>{capitalized(user.value?.Role ?? "")}</small>
+        </span>
+      </a>
+      <button type="button" class="icon" title={`Use the ${other} theme`} onClick={switchTheme}>
+        {isDark.value ? <Sun /> : <Moon />}
+      </button>
+      <button type="button" class="icon" title="Sign out" onClick={signOut}>
+        <LogOut />
+      </button>
+    </div>
+  );
+}
+
+/** Why what is on the screen may be old although the manager answers; else "". */
+function useDoubt(): string {
+  const status = useStatus().data;
+  return status?.Source === "local"
+    ? `there is no leader, so this is what ${status.Node} knew last, and nothing can be changed`
+    : doubt.value;
+}
+
+function Connection() {
+  const isOld = useDoubt();
+  if (lostSince.value) return <span class="pulse critical">Offline</span>;
+  return isOld ? <span class="pulse warning">Stale</span> : <span class="pulse good">Live</span>;
+}
+
+function Banner() {
+  const reason = useDoubt();
+  if (!lostSince.value && !reason) return null;
+  return (
+    <div class="banner">
+      {lostSince.value ? (
+        <Notice tone="critical">
+          <b>The connection is lost.</b> This is how things stood at {clock(lostSince.value)}. The
+          page keeps trying; if that takes long, reload it or open another manager’s address.
+        </Notice>
+      ) : (
+        <Notice tone="warning">
+          <b>This data may be old.</b> <Message text={reason} />
+        </Notice>
+      )}
+    </div>
+  );
+}

@@ -1,0 +1,4 @@
+/** Loaded when a terminal is opened. */
+
+export { FitAddon } from "@xterm/addon-fit";
+export { Terminal } from "@xterm/xterm";

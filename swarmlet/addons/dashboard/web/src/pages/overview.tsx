@@ -1,0 +1,224 @@
+import { CircleAlert, CircleCheck, CircleHelp, TriangleAlert } from "lucide-preact";
+import type { ComponentChildren } from "preact";
+import { lostSince, useNodes, useServices, useStatus, useTasks } from "../api/live.ts";
+import type { Node, Service, Status, Task } from "../api/types.ts";
+import { Badge, Loaded, Meter, Page, Section, Time } from "../components/basics.tsx";
+import { useUsage } from "../components/graphs.tsx";
+import { Conditions } from "../components/tables.tsx";
+import { compareText, plural } from "../lib/format.ts";
+import { link } from "../lib/links.ts";
+import * as swarm from "../lib/swarm.ts";
+
+/** Nodes that get a card, and services that a card names. Those with trouble come first. */
+const CARDS_MAX = 24;
+const CHIPS_MAX = 16;
+
+const VERDICTS = {
+  well: ["good", CircleCheck, "All is well"],
+  warning: ["warning", TriangleAlert, "Something needs attention"],
+  critical: ["critical", CircleAlert, "Something is not working"],
+  unknown: ["neutral", CircleHelp, "The state is not known"],
+} as const;
+
+export function Overview() {
+  const [status, nodes, services] = [useStatus(), useNodes(), useServices().data];
+  const tasks = useTasks({ "desired-state": ["running", "ready"] }).data;
+  return (
+    <Page title="Overview">
+      <Loaded from={status}>
+        {(data) => (
+          <>
+            <Verdict status={data} />
+            <Figures status={data} services={services} />
+          </>
+        )}
+      </Loaded>
+      <Section title="What runs where" actions={<a href={link("nodes")}>All nodes</a>}>
+        <Loaded from={nodes}>
+          {(all) => <Cards nodes={all} services={services} tasks={tasks} />}
+        </Loaded>
+      </Section>
+    </Page>
+  );
+}
+
+function Verdict({ status }: { status: Status }) {
+  const [tone, Icon, title] = VERDICTS[lostSince.value ? "unknown" : status.Verdict];
+  const count = (severity: string) =>
+    status.Conditions.filter((one) => one.Severity === severity).length;
+  const counts = [
+    count("critical") && plural(count("critical"), "critical problem"),
+    count("warning") && plural(count("warning"), "warning"),
+  ];
+  const summary = counts.filter(Boolean).join(" and ") || "No problems";
+  return (
+    <section class="card verdict" aria-label="Verdict">
+      <div class={`verdict-head ${tone}`} role="status">
+        <span>
+          <Icon />
+        </span>
+        <div>
+          <h2>{title}</h2>
+          <p>
+            {lostSince.value ? "Before the connection was lost: " : ""}
+            {summary}
+          </p>
+        </div>
+      </div>
+      <Conditions conditions={status.Conditions} />
+    </section>
+  );
+}
+
+function Figures({ status, services }: { status: Status; services?: Service[] }) {
+  if (!status.Overview) return null;
+  const { Nodes, ReadyNodes, Managers, SpareManagers, Services, RunningTasks, LastBackup } =
+    status.Overview;
+  const troubled = services?.filter((one) => /critical|warning/.test(swarm.serviceState(one).tone));
+  const spare = SpareManagers ? `${SpareManagers} may be lost` : "none may be lost";
+  return (
+    <div class="figures">
+      <Figure label="Nodes ready" href={link("nodes")} value={ReadyNodes} of={Nodes}>
+        {plural(Managers, "manager")}, {spare}
+      </Figure>
+      <Figure label="Services" href={link("services")} value={Services}>
+        {troubled?.length
+          ? `${troubled.length} with problems`
+          : Services
+            ? "All as specified"
+            : "None yet"}
+      </Figure>
+      <Figure label="Tasks running" href={link("tasks")} value={RunningTasks.toLocaleString("en")}>
+        On {plural(ReadyNodes, "node")}
+      </Figure>
+      <Figure
+        label="Last backup"
+        href={link("volumes")}
+        value={LastBackup ? <Time at={LastBackup} /> : "Never"}
+      >
+        {LastBackup ? "Of the swarm and its volumes" : "No scheduled one was made"}
+      </Figure>
+    </div>
+  );
+}
+
+interface FigureProps {
+  label: string;
+  href: string;
+  value: ComponentChildren;
+  of?: number;
+  children: ComponentChildren;
+}
+
+function Figure({ label, href, value, of, children }: FigureProps) {
+  return (
+    <a class="card figure" href={href}>
+      <span>{label}</span>
+      <b>
+        {value}
+        {of !== undefined && <span> / {of}</span>}
+      </b>
+      <small>{children}</small>
+    </a>
+  );
+}
+
+const isTroubled = (state: swarm.State) => Number(/critical|warning/.test(state.tone));
+
+function Cards({
+  nodes,
+  services,
+  tasks,
+}: {
+  nodes: Node[];
+  services?: Service[];
+  tasks?: Task[];
+}) {
+  const byNode = Map.groupBy(tasks?.filter(swarm.isCurrent) ?? [], (task) => task.NodeID);
+  const names = new Map(services?.map((one) => [one.ID, one.Spec.Name]));
+  const shown = nodes
+    .toSorted((a, b) => isTroubled(swarm.nodeState(b)) - isTroubled(swarm.nodeState(a)))
+    .slice(0, CARDS_MAX)
+    .sort((a, b) => compareText(swarm.nodeName(a), swarm.nodeName(b)));
+  return (
+    <>
+      <div class="node-cards">
+        {shown.map((node) => (
+          <article key={node.ID} class="card node-card">
+            <div class="row spread">
+              <div>
+                <h3>
+                  <a href={link("nodes", swarm.nodeName(node))}>{swarm.nodeName(node)}</a>
+                </h3>
+                <small>
+                  {swarm.roleOf(node)} · {node.Status.Addr}
+                </small>
+              </div>
+              <Badge {...swarm.nodeState(node)} />
+            </div>
+            {node.Status.State === "ready" ? <UsageMeters node={node} /> : <Meters shares={[]} />}
+            {tasks && services && (
+              <Chips node={node} tasks={byNode.get(node.ID) ?? []} names={names} />
+            )}
+          </article>
+        ))}
+      </div>
+      {nodes.length > CARDS_MAX && (
+        <p class="muted small">
+          {CARDS_MAX} of {nodes.length} nodes are shown.
+        </p>
+      )}
+    </>
+  );
+}
+
+function UsageMeters({ node }: { node: Node }) {
+  const usage = useUsage(node, 1).data;
+  const shares = (["CPU", "MemoryBytes", "DiskBytes"] as const).map((name) => {
+    const [used, most] = [usage?.[name].at(-1), usage?.Capacity?.[name]];
+    return used !== undefined && most ? used / most : undefined;
+  });
+  return <Meters shares={shares} />;
+}
+
+function Meters({ shares }: { shares: (number | undefined)[] }) {
+  return (
+    <div class="meters">
+      {["CPU", "Memory", "Disk"].map((label, place) => (
+        <Meter key={label} label={label} share={shares[place]} />
+      ))}
+    </div>
+  );
+}
+
+function Chips({ node, tasks, names }: { node: Node; tasks: Task[]; names: Map<string, string> }) {
+  const chips = [...Map.groupBy(tasks, (task) => names.get(task.ServiceID) ?? "")]
+    .filter(([name]) => name)
+    .map(([name, own]) => ({
+      name,
+      count: own.length,
+      ...swarm.worst(own.map((task) => swarm.taskState(task, node))),
+    }))
+    .sort((a, b) => isTroubled(b) - isTroubled(a) || compareText(a.name, b.name));
+  if (!chips.length) return <p class="chips muted small">No tasks run here.</p>;
+  return (
+    <ul class="chips">
+      {chips.slice(0, CHIPS_MAX).map(({ name, count, tone, label }) => (
+        <li key={name}>
+          <a class={`chip ${tone}`} href={link("services", name)}>
+            <span>{name}</span>
+            {count > 1 && <small>×{count}</small>}
+            {tone !== "good" && <small>{label.toLowerCase()}</small>}
+          </a>
+        </li>
+      ))}
+      {chips.length > CHIPS_MAX && (
+        <li>
+          <a class="chip neutral" href={link("nodes", swarm.nodeName(node))}>
+            {chips.length - CHIPS_MAX} more
+          </a>
+        </li>
+      )}
+    </ul>
+  );
+}

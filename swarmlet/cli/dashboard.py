@@ -1,0 +1,136 @@
+"""`swarmlet dashboard`: enable, disable, status, invite, ca."""
+
+from __future__ import annotations
+
+from swarmlet.cli.app import App, Failure, complain, emit
+from swarmlet.cli.declare import Choice, command, option, pass_app
+from swarmlet.cli.proxies import settings_of, troubles_of, wait_for_nodes
+lazy from swarmlet.model.proxies import parse_listen
+lazy from swarmlet.streams.addresses import format_address
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+NAME, TITLE = "dashboard", "the dashboard"
+PATH = f"/swarmlet/proxies/{NAME}"
+
+
+@command()
+@option("--listen", default=":9443", help="Address and port for HTTPS.")
+@option(
+    "--name",
+    "hosts",
+    multiple=True,
+    metavar="HOST",
+    help="A further host name or address for its certificate.",
+)
+@option(
+    "--certificate",
+    default="",
+    metavar="SECRET",
+    help="A secret with your own certificate chain and its key, PEM.",
+)
+@pass_app
+def enable(app: App, listen: str, hosts: tuple[str, ...], certificate: str) -> None:
+    """Run the dashboard on the managers, and print its address.
+
+    If the swarm has no admin yet, it also prints a one-time link that creates one. Run it again,
+    with all flags, to change the settings.
+
+    swarmlet dashboard enable
+    swarmlet dashboard enable --name swarm.example.com --listen :8443
+    """
+    document = {"Listen": listen, "Hosts": list(hosts), "Certificate": certificate}
+    settings_of(NAME, document)
+    app.client.post(PATH, document)
+    found = wait_for_nodes(app, PATH, lambda found: "Fingerprint" in found)
+    address = _show(app, found, "it stays enabled, and keeps trying; --listen chooses another port")
+    if not any(user["Role"] == "admin" for user in app.client.get("/swarmlet/users")):
+        emit("\nOpen this link to create the first admin. It works once, and expires in 24 hours:")
+        emit(_invitation(app, address, "admin"))
+
+
+@command(help="Stop the dashboard on all nodes. Its users stay.\n\nswarmlet dashboard disable")
+@pass_app
+def disable(app: App) -> None:
+    app.client.delete(PATH)
+
+
+@command()
+@pass_app
+def status(app: App) -> None:
+    """Show the dashboard's address, its certificate's fingerprint, and where it runs.
+
+    swarmlet dashboard status
+    """
+    _show(app, _enabled(app), "")
+
+
+@command()
+@option(
+    "--role",
+    type=Choice("viewer", "operator", "admin"),
+    default="viewer",
+    help="What the new user may do.",
+)
+@pass_app
+def invite(app: App, role: str) -> None:
+    """Print a one-time link at which somebody chooses a name and a password.
+
+    swarmlet dashboard invite --role operator
+    """
+    emit(_invitation(app, _address(app, _enabled(app)), role))
+
+
+@command()
+@pass_app
+def ca(app: App) -> None:
+    """Print the root of the swarm's CA for web sites, for browsers to trust.
+
+    swarmlet dashboard ca > site-root.crt
+    """
+    if _enabled(app)["Settings"]["Certificate"]:
+        raise Failure("the dashboard has a certificate of your own, which the swarm has not signed")
+    print(app.client.get("/swarmlet/ingress/ca")["Certificate"], end="")
+
+
+def _enabled(app: App) -> Any:
+    found = app.client.get(PATH)
+    if not found["Enabled"]:
+        raise Failure("the dashboard is off; `swarmlet dashboard enable` starts it")
+    return found
+
+
+def _show(app: App, found: Any, advice: str) -> str:
+    """Return the address. Raises Failure if no manager serves."""
+    for trouble in troubles_of(TITLE, found["Nodes"]):
+        complain(trouble)
+    if not (running := [node["Name"] for node in found["Nodes"] if node["State"] == "running"]):
+        raise Failure(advice)
+    emit(f"Address:      {(address := _address(app, found))}")
+    emit(f"Runs on:      {', '.join(running)}")
+    emit(f"Fingerprint:  SHA-256 {found.get('Fingerprint', 'not known yet')}")
+    if not found["Settings"]["Certificate"]:
+        emit("Browsers warn until they trust the root that `swarmlet dashboard ca` prints.")
+    return address
+
+
+def _address(app: App, found: Any) -> str:
+    """Prefer a name that the user gave, then a floating IP, then a manager that serves."""
+    settings = found["Settings"]
+    bound, port = parse_listen(settings["Listen"], "--listen")
+    names = found.get("Hosts", ()) if settings["Certificate"] else settings["Hosts"]
+    hosts = [name for name in names if not name.startswith("*")]
+    hosts += [bound] if bound not in ("", "0.0.0.0", "::") else []
+    hosts += (one["Address"] for one in app.client.get("/swarmlet/floating-ips") if one["Holder"])
+    if not hosts:
+        first = min(found["Nodes"], key=lambda node: node["State"] != "running")
+        hosts.append(app.client.get(f"/nodes/{first['ID']}")["Status"]["Addr"])
+    return f"https://{format_address((hosts[0], port)).removesuffix(':443')}"
+
+
+def _invitation(app: App, address: str, role: str) -> str:
+    """The token is in the fragment, which a browser sends to no server."""
+    token = app.client.post("/swarmlet/invitations", {"Role": role})["Token"]
+    return f"{address}/ui/welcome#{token}"
