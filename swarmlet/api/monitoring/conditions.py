@@ -17,7 +17,7 @@ from swarmlet.api.monitoring.workloads import workload_conditions
 from swarmlet.manager import certificates, encryption
 from swarmlet.manager.rootrotation import is_rotating
 from swarmlet.manager.view import View
-from swarmlet.model import BackupSchedule, Node, NodeId, Proxy, Role, Table, backups
+from swarmlet.model import BackupSchedule, Node, NodeId, Proxy, Role, Table, UpgradePhase, backups
 from swarmlet.model.proxies import DASHBOARD, FUNCTIONS, INGRESS
 
 NOTE, WARNING, CRITICAL = Severity
@@ -34,7 +34,7 @@ KINDS = """
     no-leader no-swarm node-address node-clock node-disk node-down node-encryption node-error
     node-ingress node-memory node-shutdown node-tasks node-version port-taken proxy-down
     quorum-at-risk service-crash-loop service-replicas service-update service-waiting
-    volume-degraded volume-full volume-unavailable
+    upgrade upgrade-halted volume-degraded volume-full volume-unavailable
 """.split()  # noqa: SIM905 (a list would take a line for each)
 _NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.
@@ -70,6 +70,7 @@ def assess(site: Site) -> list[Condition]:
         found += _certificates(view)
         found += () if site.is_masked else _backups(site, view)
         found += _networks(view)
+        found += _upgrade(view)
     found += _floating_ips(site)
     found += _alerts(site)
     return sorted(found, key=lambda condition: -condition.severity)
@@ -210,6 +211,22 @@ def _volumes(view: View) -> Iterator[Condition]:
             summary, cause = f"volume {name} is nearly full", f"{used * 100 // size}% of it is used"
             command = f"swarmlet volume update --size {2 * size >> 20}m {name}"
             yield Condition("volume-full", name, WARNING, summary, cause, command)
+
+
+def _upgrade(view: View) -> Iterator[Condition]:
+    command = "swarmlet upgrade"
+    for one in view.state.rows(Table.UPGRADE).values():
+        title = f"the upgrade to {one.release}"
+        if one.halted:
+            yield Condition(
+                "upgrade-halted", "", WARNING, f"{title} is halted", one.halted, command
+            )
+        elif one.phase is UpgradePhase.UPGRADED:
+            cause = "it can be rolled back, and features that need new stored formats are refused"
+            yield Condition("upgrade", "", NOTE, f"{title} is not finalized", cause, command)
+        elif one.phase in (UpgradePhase.UPGRADING, UpgradePhase.ROLLING_BACK):
+            summary = f"{title} is {'under way' if one.phase == 'upgrading' else one.phase}"
+            yield Condition("upgrade", "", NOTE, summary, "one daemon restarts at a time", command)
 
 
 def _proxies(site: Site) -> Iterator[Condition]:
