@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from swarmlet import VERSION
 from swarmlet.cli import help as helping
 from swarmlet.cli.table import COMMANDS, GROUPS, find, load
@@ -13,6 +15,7 @@ def verbatim(text: str) -> str:
 
 
 def main() -> None:
+    os.environ["COLUMNS"] = "72"  # man indents the texts in a terminal of 80
     print(f'.TH SWARMLET 1 "" "swarmlet {VERSION}"')
     print(".SH NAME\nswarmlet \\- a container swarm for the edge")
     print(f".SH DESCRIPTION\n{verbatim(helping.root_help())}\n.SH COMMANDS")
