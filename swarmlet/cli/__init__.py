@@ -1,11 +1,12 @@
-"""The command line: an HTTP client of the daemon's socket, with Docker's verbs and tables.
+"""The command line: an HTTP client of the daemon's API, with Docker's verbs and tables.
 
 How a command runs
     entry.py    the console script: finds the command in table.py, imports only its module, and
                 parses a simple command line by the command's declaration
     declare.py  commands, options and arguments as data; help.py makes --help of them
     main.py     hands all other command lines to click, which also reports usage errors
-    app.py      holds the API client, and turns every error into one line and an exit code
+    app.py      finds the daemon (flags, variables, a context), holds its client, and turns every
+                error into one line and an exit code
 
 Most other files are one command or one group, and are named after it. Several commands share:
     common.py, flags.py      options and helpers; docker/parsing.py parses the values of flags

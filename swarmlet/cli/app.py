@@ -9,15 +9,20 @@ import errno
 import os
 import sys
 
+lazy from swarmlet.client import contexts
+lazy from swarmlet.client.remote import transport_for
 lazy from swarmlet.client.sync import Client
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # typing takes 3 ms to load
     from collections.abc import Callable
 
+    from swarmlet.client.sync import Transport
+
 
 #: The same as swarmlet.client.sync.DEFAULT_HOST, which is not imported for `--help`.
 DEFAULT_HOST = "unix:///run/swarmlet/swarmlet.sock"
+REMOTE_SCHEMES = ("ssh://", "https://")
 #: What `run` and `exec` exit with when there is no command in a container to say anything.
 RUN_FAILED = 125
 #: What any write may meet, also that of `swarmlet save > file`.
@@ -39,16 +44,59 @@ class Misuse(Exception):
 class App:
     """What every command gets: where the daemon is, and the client of its API."""
 
-    def __init__(self, host: str = "") -> None:
-        self.host = host or os.environ.get("SWARMLET_HOST") or DEFAULT_HOST
+    def __init__(self, host: str = "", context: str = "") -> None:
+        """*host* and *context* are those of the flags."""
+        self._flags = host, context
+        self._target: dict[str, str] | None = None
+        self._transport: Transport | None = None
         self._client: Client | None = None
         self._warnings: set[str] = set()  # each is said once
 
     @property
+    def host(self) -> str:
+        """Raises ClientError for a context that cannot be used."""
+        if self._target is None:
+            self._target = _find_target(*self._flags)
+        return self._target["Host"]
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the daemon is on another machine, and so has other files than this one."""
+        return self.host.startswith(REMOTE_SCHEMES)
+
+    @property
+    def has_flags(self) -> bool:
+        """Whether the command line itself says where the daemon is."""
+        return any(self._flags)
+
+    @property
+    def transport(self) -> Transport | None:
+        if self._transport is None and self.is_remote:
+            credentials = self._target or {}
+            if "Token" not in credentials and self.host.startswith("https://"):
+                credentials = contexts.credentials_from_environment()
+            self._transport = transport_for(self.host, credentials)
+        return self._transport
+
+    @property
     def client(self) -> Client:
         if self._client is None:
-            self._client = Client(self.host, warn=self._warn)
+            self._client = Client(self.host, warn=self._warn, transport=self.transport)
         return self._client
+
+    def for_thread(self) -> App:
+        """The same daemon with a client of its own."""
+        other = App(*self._flags)
+        other._transport, other._target = self.transport, self._target
+        return other
+
+    def require_local(self, what: str, advice: str = "") -> None:
+        """Raises Failure if the daemon is on another machine."""
+        if self.is_remote:
+            advice = advice or "run it there, or add `--context default` for this machine"
+            raise Failure(
+                f"{what} works only on the daemon's machine, not via {self.host}; {advice}"
+            )
 
     def _warn(self, text: str) -> None:
         if text not in self._warnings:
@@ -58,6 +106,16 @@ class App:
     def close(self) -> None:
         if self._client is not None:
             self._client.close()
+
+
+def _find_target(host: str, context: str) -> dict[str, str]:
+    """Flags come before the environment, and that before `context use`. Raises Failure."""
+    if host and context:
+        raise Failure("--host and --context exclude each other", 2)
+    if host := host or ("" if context else os.environ.get("SWARMLET_HOST", "")):
+        return {"Host": host}
+    name = context or contexts.current()
+    return {"Host": DEFAULT_HOST} if name == contexts.DEFAULT else contexts.load(name)
 
 
 def prepare_streams() -> None:

@@ -103,6 +103,8 @@ def schedule(
 
     swarmlet backup schedule --to /mnt/usb/site --every 1h --keep daily=7 --password-file password
     """
+    if backups.is_directory(repository):  # it would be created here, and used there
+        app.require_local("a schedule to a directory", "run this on the manager that has it")
     with _opened(repository, password_file, env_file) as restic:
         backups.check_timing(every / 1e9, keep)
         swarm = app.client.get("/info")["Swarm"]

@@ -259,9 +259,21 @@ def trial_build(app: App, context: str, dockerfile: str, **given: Any) -> str:
 
 def _request(app: App, context: str, dockerfile: str, given: dict[str, Any]) -> Iterable[bytes]:
     document = _read_options(given)
+    _check_paths(app, document)
     body = _find_context(app, context, dockerfile, document)
     line = json.dumps({key: value for key, value in document.items() if value}).encode() + b"\n"
     return _body(line, body)
+
+
+def _check_paths(app: App, document: dict[str, Any]) -> None:
+    """The daemon opens these paths itself, so on another machine they would mean other files."""
+    caches = (*document["CacheFrom"], *document["CacheTo"])
+    if document["SSH"]:
+        app.require_local("--ssh", "pass a key with --secret")
+    if any(link.startswith(("local:", "oci-layout:")) for link in document["Contexts"].values()):
+        app.require_local("a directory as a further build context", "put it into the main one")
+    if any(cache.get("type") == "local" for cache in caches):
+        app.require_local("a build cache of type=local", "use type=registry")
 
 
 def _read_options(given: dict[str, Any]) -> dict[str, Any]:

@@ -6,9 +6,16 @@ What Compose does on one host it does well; written again it would only be anoth
 from __future__ import annotations
 
 import os
+lazy import signal
+lazy import subprocess
 
 from swarmlet.cli.app import App, Failure
 from swarmlet.cli.declare import argument, command, pass_app
+lazy from swarmlet.client.remote import local_socket
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from swarmlet.client.sync import Transport
 
 #: Where Docker's client looks for its plugins, in its order; ~ is added.
 PLUGINS = (
@@ -23,7 +30,7 @@ PROGRAM = "docker-compose"
 @command(options_first=True, any_options=True, help_flags=("--help",))
 @argument("arguments", metavar="[ARG...]", nargs=-1)
 @pass_app
-def compose(app: App, arguments: tuple[str, ...]) -> None:
+def compose(app: App, arguments: tuple[str, ...]) -> int:
     """Run Docker's Compose with the containers of this node. `compose -h` lists its commands.
 
     swarmlet compose up --build --wait
@@ -35,11 +42,26 @@ def compose(app: App, arguments: tuple[str, ...]) -> None:
             "13 and newer; Ubuntu: docker-compose-v2) or docker-compose-plugin (Docker's own). It "
             "needs no Docker daemon. For the whole swarm use `swarmlet stack deploy`"
         )
-    host = app.host if "://" in app.host else f"unix://{app.host}"
     try:
+        if app.transport is not None:
+            app.client.get("/version")  # Compose could not say why the daemon is out of reach
+            return _run_through(app.transport, program, arguments)
+        host = app.host if "://" in app.host else f"unix://{app.host}"
         os.execve(program, [PROGRAM, *arguments], {**os.environ, "DOCKER_HOST": host})
     except OSError as exc:
         raise Failure(f"{program}: {exc.strerror}") from None
+
+
+def _run_through(transport: Transport, program: str, arguments: tuple[str, ...]) -> int:
+    """Run Compose at a socket that leads to another machine's daemon; return its exit code."""
+    with local_socket(transport) as path:
+        variables = {"DOCKER_HOST": f"unix://{path}"}
+        words = [PROGRAM, *arguments]
+        with subprocess.Popen(words, executable=program, env=os.environ | variables) as child:
+            # Compose gets a Ctrl-C from the terminal itself, and needs the socket to clean up.
+            signal.signal(signal.SIGINT, signal.SIG_IGN)
+            signal.signal(signal.SIGTERM, lambda number, _: child.send_signal(number))
+    return child.returncode if child.returncode >= 0 else 128 - child.returncode
 
 
 def find_program(path: str, own: str) -> str:

@@ -12,6 +12,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
+    from swarmlet.cli.app import App
+
 
 class Parsed:
     """A value that the function *read* makes of its text, or refuses with a ValueError."""
@@ -154,6 +156,12 @@ class Command:
         params = getattr(act, "params", [])[::-1]  # the decorator next to the function came first
         self.options: list[Option] = [param for param in params if isinstance(param, Option)]
         self.arguments: list[Argument] = [p for p in params if isinstance(p, Argument)]
+        #: Refuses a daemon that the command cannot work with; table.py sets it.
+        self.check: Callable[[App], None] = lambda app: None
+
+    def call(self, app: App, values: dict[str, Any]) -> Any:
+        self.check(app)
+        return self.act(app, **values) if self.wants_app else self.act(**values)
 
 
 def command(**settings: Any) -> Callable[[Callable[..., Any]], Command]:

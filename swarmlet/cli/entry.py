@@ -41,7 +41,7 @@ def main() -> None:
 
 def run(words: list[str]) -> int:
     """Run the command line; return the exit code."""
-    host, rest = _read_host(words)
+    flags, rest = _read_target(words)
     if rest[:1] == ["help"]:
         rest = [*rest[1:], "--help"]
     if (text := _read_help(rest)) is not None:
@@ -50,12 +50,12 @@ def run(words: list[str]) -> int:
     if rest in (["--version"], ["-v"]):
         return guard(lambda: emit(f"swarmlet {VERSION}"))
     if rest[0] == "__complete" and len(rest) > 1:
-        return guard(lambda: propose(App(host), rest[1:]))
+        return guard(lambda: propose(App(*flags), rest[1:]))
     name, place, taken = find(rest)
     for command in load(place) if place else ():
         values = read_plain(rest[taken:], command)
         if values is not None:
-            return _call(App(host), command, values, name)
+            return _call(App(*flags), command, values, name)
 
     return by_click.run(words)
 
@@ -77,18 +77,20 @@ def _read_help(words: list[str]) -> str | None:
     return helping.command_help(f"swarmlet {name}", command) if is_help else None
 
 
-def _read_host(words: list[str]) -> tuple[str, list[str]]:
+def _read_target(words: list[str]) -> tuple[tuple[str, str], list[str]]:
+    """Return the values of --host and --context, and the other words."""
     if len(words) > 2 and words[0] in ("-H", "--host"):
-        return words[1], words[2:]
+        return (words[1], ""), words[2:]
     if len(words) > 1 and words[0].startswith("--host="):  # as Docker 28.5 calls us by ssh
-        return words[0].removeprefix("--host="), words[1:]
-    return "", words
+        return (words[0].removeprefix("--host="), ""), words[1:]
+    if len(words) > 2 and words[0] in ("-c", "--context"):
+        return ("", words[1]), words[2:]
+    return ("", ""), words
 
 
 def _call(app: App, command: Command, values: dict[str, Any], name: str) -> int:
-    first = (app,) if command.wants_app else ()
     try:
-        return guard(lambda: command.act(*first, **values), f"swarmlet {name}")
+        return guard(lambda: command.call(app, values), f"swarmlet {name}")
     finally:
         app.close()
 

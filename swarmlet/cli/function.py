@@ -214,7 +214,9 @@ def ls(app: App, quiet: bool, format_: str, **options: Any) -> None:
 @option("-H", "--header", "headers", multiple=True, help="Header, such as 'Accept: text/plain'.")
 @_gateway
 @argument("name")
+@pass_app
 def invoke(
+    app: App,
     name: str,
     later: bool,
     callback: str,
@@ -234,7 +236,7 @@ def invoke(
     words = urlencode([part.partition("=")[::2] for part in query])
     kind = "async-function" if later or callback else "function"
     target = f"/{kind}/{quote(name, safe='')}{'?' if words else ''}{words}"
-    for piece in _Gateway(options).stream("POST", target, body, sent):
+    for piece in _Gateway(options, app, signs_in=False).stream("POST", target, body, sent):
         sys.stdout.buffer.write(piece)
         sys.stdout.buffer.flush()
 
@@ -281,15 +283,17 @@ def rm(app: App, names: tuple[str, ...], **options: Any) -> None:
 
 
 class _Gateway:
-    """The gateway that the options name. With *app* it finds this host's generated password."""
+    """The gateway that the options name. If it *signs_in*, it finds this host's password."""
 
-    def __init__(self, options: Mapping[str, Any], app: App | None = None) -> None:
-        given = options["gateway"] or os.environ.get("OPENFAAS_URL", "") or GATEWAY
-        self.url = given.rstrip("/")
+    def __init__(self, options: Mapping[str, Any], app: App, *, signs_in: bool = True) -> None:
+        given = options["gateway"] or os.environ.get("OPENFAAS_URL", "")
+        if not given:
+            app.require_local("the default gateway", "name that site's with --gateway")
+        self.url = (given or GATEWAY).rstrip("/")
         if "://" not in self.url:
             self.url = f"http://{self.url}"
         self._password = _read_password(options.get("password_file", ""))
-        self._app = app
+        self._app = app if signs_in and not app.is_remote else None
 
     def _login(self, connection: HTTPConnection, prefix: str) -> dict[str, str]:
         """Return the header with the password, if there is one for this gateway."""

@@ -30,8 +30,10 @@ ROOT_OPTIONS = (
         "-H",
         "--host",
         metavar="ADDRESS",
-        help=f"Socket of the daemon (default: $SWARMLET_HOST, or {DEFAULT_HOST}).",
+        help="The daemon: unix:///PATH, ssh://USER@HOST or https://HOST:PORT (default:"
+        f" $SWARMLET_HOST, the current context, or {DEFAULT_HOST}).",
     ),
+    Option("-c", "--context", metavar="NAME", help="The daemon of this context."),
     Option("-v", "--version", is_flag=True, help="Show the version."),
 )
 PURPOSE = """A container swarm for the edge: one daemon a host, no Docker, no etcd, no kubelet.

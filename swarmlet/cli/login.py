@@ -84,6 +84,8 @@ def login(app: App, server: str, username: str, password: str, password_stdin: b
 
 def _own_login(app: App, server: str) -> dict[str, str] | None:
     """Return the login of *server* if that is this host's registry or mirror."""
+    if app.is_remote:
+        return None
     try:
         return Logins(beside_socket(app.host, REGISTRY_AUTH)).find(server_name(server))
     except LoginError:

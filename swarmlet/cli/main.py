@@ -62,9 +62,7 @@ class Command(click.Command):
 
 def _callback(declared: declare.Command) -> Any:
     def call(**values: Any) -> Any:
-        if declared.wants_app:
-            return declared.act(click.get_current_context().find_object(App) or App(), **values)
-        return declared.act(**values)
+        return declared.call(click.get_current_context().find_object(App) or App(), values)
 
     return call
 
@@ -221,7 +219,6 @@ def click_command(name: str, place: str) -> click.Command:
 INSTEAD = {
     "buildx": "`swarmlet build` builds images",
     "checkpoint": "`swarmlet pause` freezes a container, and `swarmlet commit` keeps its files",
-    "context": "`swarmlet --host` or the variable SWARMLET_HOST chooses another daemon",
     "plugin": "the drivers of networks, volumes and logs are built in",
     "scout": "`swarmlet image scan` lists the known vulnerabilities of an image",
     "trust": "services are pinned to the digest of their image",
@@ -279,10 +276,11 @@ def click_group(name: str) -> Group:
 
 @click.group(cls=Group, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("-H", "--host", default="")
+@click.option("-c", "--context", default="")
 @click.version_option(VERSION, "-v", "--version", message="swarmlet %(version)s")
 @click.pass_context
-def cli(ctx: click.Context, host: str) -> None:
-    ctx.obj = App(host)
+def cli(ctx: click.Context, host: str, context: str) -> None:
+    ctx.obj = App(host, context)
     ctx.call_on_close(ctx.obj.close)
 
 

@@ -156,7 +156,7 @@ def _ask_each(app: App, what: str, queries: dict[str, dict[str, Any]]) -> Any:
     """Return the future answer of each node, by its id as in *queries*."""
 
     def ask(node: str, answer: Future[Any]) -> None:
-        with turns, closing(App(app.host)) as own:
+        with turns, closing(app.for_thread()) as own:
             try:
                 found = own.client.get(f"/swarmlet/net/{what}", node=node, **queries[node])
                 answer.set_result(found)

@@ -130,6 +130,7 @@ def _make(
             image = image_of(app, image)
         except (ClientError, Failure) as exc:
             raise Failure(str(exc), FAILED) from None
+    _check_binds(app, options)
     body = create_body(options, image, command)
     with cidfile(options["cidfile"]) as write:
         try:
@@ -147,6 +148,18 @@ def create_container(
 ) -> str:
     """Make a container, and return its id."""
     return _make(app, image, command, options)[0]
+
+
+def _check_binds(app: App, options: Mapping[str, Any]) -> None:
+    """Another machine would make an empty directory at the path that `./data` has here."""
+    sources = [text.partition(":")[0] for text in options["volume"]]
+    sources += (mount.get("Source", "") for mount in options["mount"] if mount["Type"] == "bind")
+    if relative := next((source for source in sources if source.startswith(".")), ""):
+        advice = "give an absolute path of that machine, or use a volume and `swarmlet cp`"
+        try:
+            app.require_local(f"a bind mount of {relative}", advice)
+        except Failure as exc:
+            raise Failure(str(exc), FAILED) from None
 
 
 def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, Any]) -> Any:

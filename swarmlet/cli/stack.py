@@ -20,6 +20,7 @@ from swarmlet.stack.compose.interpolation import escaped, unfilled
 from swarmlet.stack.compose.loader import load
 from swarmlet.stack.compose.translate import Stack, write_stack
 from swarmlet.stack.document import Findings, Unreadable
+from swarmlet.stack.sidecars import mounts
 from swarmlet.stack.survey import survey
 lazy from swarmlet.stack.yamlfile import write_documents
 
@@ -70,7 +71,7 @@ def deploy(
 
     swarmlet stack deploy -c compose.yaml shop
     """
-    read = _read(stack, files, env_files, profiles)
+    read = _read(app, stack, files, env_files, profiles)
     wanted, changes = survey(app.client, read, prune=prune, note=progress, asks_nodes=True)
     deployment = ShownDeployment(app, wanted, changes, options)
     if plan:
@@ -100,7 +101,7 @@ def diff(
 
     swarmlet stack diff -c compose.yaml shop
     """
-    read = _read(stack, files, env_files, profiles)
+    read = _read(app, stack, files, env_files, profiles)
     wanted, changes = survey(app.client, read, prune=prune, note=progress, asks_nodes=True)
     if ShownDeployment(
         app, wanted, changes, {**options, "quiet": True, "detach": True}
@@ -131,13 +132,22 @@ def config(
 
 
 def _read(
-    name: str | None, files: tuple[str, ...], env_files: tuple[str, ...], profiles: tuple[str, ...]
+    app: App,
+    name: str | None,
+    files: tuple[str, ...],
+    env_files: tuple[str, ...],
+    profiles: tuple[str, ...],
 ) -> Stack:
     with _reported() as findings:
         project = load(files, _sources(env_files, name or ""), findings, profiles)
         if not project.name:
             raise Misuse("the stack needs a name: give it last, or write `name:` in the file")
-        return write_stack(project.name, project, findings)
+        stack = write_stack(project.name, project, findings)
+    binds = (mount for spec in stack.services.values() for mount in mounts(spec, "bind"))
+    if relative := sorted({one.get("Source", "") for one in binds}.intersection(project.mounted)):
+        advice = "use a config or a volume, or give an absolute path that the nodes have"
+        app.require_local(f"a relative bind mount ({relative[0]})", advice)
+    return stack
 
 
 def _sources(env_files: tuple[str, ...], name: str = "", *, fills: bool = True) -> Sources:

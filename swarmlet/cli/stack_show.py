@@ -112,7 +112,7 @@ def logs(app: App, stack: str, **options: Any) -> None:
     def show_one(service: Any) -> None:
         path, template = f"/services/{service['ID']}/logs", service["Spec"]["TaskTemplate"]
         try:
-            show_logs(App(app.host), path, template, **options)
+            show_logs(app.for_thread(), path, template, **options)
         except Refused as exc:
             if not options["part"]:
                 raise

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
+
 from swarmlet import VERSION
-from swarmlet.cli.app import App, emit
+from swarmlet.cli.app import DEFAULT_HOST, App, emit
 from swarmlet.cli.common import document_format_option
 from swarmlet.cli.declare import command, pass_app
 from swarmlet.cli.output import facts, human_memory, show_documents
 lazy from swarmlet.cli.attach import Duplex
+lazy from swarmlet.model import ARCHITECTURES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,8 +33,9 @@ def version(app: App, format_: str) -> None:
     own = server["Components"][-1]
     server["Version"] = own["Version"]
     if format_:
-        # Client and daemon meet at a socket of one machine.
-        client = {"Version": VERSION, **{key: server[key] for key in ("ApiVersion", "Os", "Arch")}}
+        machine = os.uname().machine
+        client = {"Version": VERSION, **{key: server[key] for key in ("ApiVersion", "Os")}}
+        client["Arch"] = ARCHITECTURES.get(machine, machine) if app.is_remote else server["Arch"]
         show_documents([{"Client": client, "Server": server}], format_)
         return
     emit(f"Daemon: swarmlet {server['Version']}")
@@ -61,10 +65,12 @@ def info(app: App, format_: str) -> None:
 @command()
 @pass_app
 def dial_stdio(app: App) -> None:
-    """Connect standard input and output with the API's socket, for docker clients over ssh.
+    """Connect standard input and output with the API's socket, for clients over ssh.
 
     docker -H ssh://root@10.0.0.5 ps
     """
+    if not app.has_flags:  # a client wants this machine, whichever context its account uses
+        app = App(os.environ.get("SWARMLET_HOST") or DEFAULT_HOST)
     # Without a terminal sshd sends no signal when its client has gone.
     Duplex(app.client.connect(), b"", framed=False, stdin=True, keys=None, ends_unheard=True).run()
 

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
+    from swarmlet.cli.app import App
     from swarmlet.cli.declare import Command
 
 _SWARM, _SYSTEM, _MEMBERS = "swarm", "system", "members"
@@ -123,6 +124,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         "audit": ("audit:audit", "Check how well containers are isolated on this machine"),
         "info": (f"{_SYSTEM}:info", "Show this node and its swarm"),
         "version": (f"{_SYSTEM}:version", "Show the versions of client and daemon"),
+        "context": ("", "Choose the daemon of another machine"),
         "completion": ("completion:completion", "Print the completion script of bash, zsh or fish"),
         "container": ("", "Manage containers: the commands above, and prune"),
         "system": ("", "Show disk usage, events and the history, and clean up"),
@@ -188,6 +190,15 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "test": ("alert:test", "Send a test message"),
             "silence": ("alert:silence", "Send nothing for a while"),
             "unsilence": ("alert:unsilence", "End a silence"),
+        },
+    ),
+    "context": (
+        "Give names to the daemons of other machines, and choose one.",
+        {
+            "add": ("context:add", "Add a context"),
+            "use": ("context:use", "Choose the context for all later commands"),
+            "ls": ("context:ls", "List contexts"),
+            "rm": ("context:rm", "Remove contexts"),
         },
     ),
     "floating-ip": (
@@ -389,6 +400,19 @@ PLACES = sorted(
         if place
     }
 )
+#: Commands that act on this machine itself, and refuse the daemon of another.
+LOCAL = {
+    "audit:audit": "audit",
+    "daemon:daemon": "daemon",
+    "doctor:doctor": "doctor",
+    "function:serve": "function serve",
+    "ingress:serve": "ingress serve",
+    "install:install": "install",
+    "install:uninstall": "uninstall",
+    "servers:cri": "cri",
+}
+#: Those that systemd and dpkg run. The context that root happens to have must not stop them.
+UNATTENDED = ("daemon", "install", "uninstall")
 #: Docker's other names of verbs.
 ALIASES = {"list": "ls", "remove": "rm", "up": "deploy", "down": "rm"}
 
@@ -432,4 +456,14 @@ def load(place: str) -> list[Command]:
     for one in place.split("|"):
         module, _, name = one.partition(":")
         found.append(getattr(__import__(f"swarmlet.cli.{module}", fromlist=[name]), name))
+        if one in LOCAL:
+            found[-1].check = _local_check(LOCAL[one])
     return found
+
+
+def _local_check(name: str) -> Callable[[App], None]:
+    def check(app: App) -> None:
+        if name not in UNATTENDED or app.has_flags:
+            app.require_local(f"`swarmlet {name}`")
+
+    return check

@@ -2,6 +2,8 @@
 
 sync.py         the blocking client and the errors of both; it loads in a few milliseconds
 plainhttp.py    the little HTTP/1.1 that sync.py needs, since http.client is slow to import
+remote.py       the transports to other machines' daemons: ssh.py and https.py
+contexts.py     the names that a user has given to such daemons, with their tokens
 asyncclient.py  the client for Trio programs
 interim.py      a detail of the command line's client for the function gateway
 """

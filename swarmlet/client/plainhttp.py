@@ -67,8 +67,8 @@ class Connection:
         body: bytes | Iterable[bytes] = b"",
     ) -> Answer:
         """Send a request and return the head of its answer. A body in pieces goes in chunks."""
-        lines = [f"{method} {target} HTTP/1.1", "Host: swarmlet"]
-        lines += [f"{name}: {value}" for name, value in headers.items()]
+        lines = [f"{method} {target} HTTP/1.1"]
+        lines += [f"{name}: {value}" for name, value in {"Host": "swarmlet", **headers}.items()]
         if isinstance(body, bytes):
             lines.append(f"Content-Length: {len(body)}")
         else:

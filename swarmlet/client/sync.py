@@ -1,7 +1,8 @@
 """A synchronous client of the API for the command line: HTTP over the daemon's Unix socket.
 
 Sync. A connection that has given its whole answer is kept for the next call. Imports the standard
-library alone and little of it: a command lives for a moment.
+library alone and little of it: a command lives for a moment. remote.py, with the ways to
+other machines, is loaded only for those.
 """
 
 from __future__ import annotations
@@ -14,9 +15,23 @@ from swarmlet.util.plainjson import dumps, loads
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # typing takes 3 ms to load
     from collections.abc import Callable, Iterable, Iterator, Mapping
-    from typing import IO, Any
+    from typing import IO, Any, Protocol
+
+    class Transport(Protocol):
+        """A way to a daemon on another machine."""
+
+        #: What each request has to carry.
+        headers: Mapping[str, str]
+
+        def connect(self) -> socket:
+            """Return a local socket that leads there, and is the caller's. Raises Unreachable."""
+
+        def failure(self) -> str:
+            """Why the latest connection has ended early, if the transport knows."""
+
 
 DEFAULT_HOST = "unix:///run/swarmlet/swarmlet.sock"
+ADDRESSES = "unix:///path/to/swarmlet.sock, ssh://USER@HOST or https://HOST:PORT"
 #: Not the newest: the daemon that runs may be older than this command, until it is restarted.
 API_PREFIX = "/v1.50"
 #: By this name the daemon tells our command line from Docker's, which expects Docker's quirks.
@@ -60,18 +75,21 @@ class Client:
         warn: Callable[[str], None] = lambda _: None,
         seconds: float | None = None,
         headers: Mapping[str, str] | None = None,
+        transport: Transport | None = None,
     ) -> None:
         """*warn* gets what the daemon says beside an answer; *seconds* is the wait for one.
 
-        *headers* go with every call.
+        *headers* go with every call. With a *transport*, *host* is only a name for messages.
         """
         self._headers = {"User-Agent": USER_AGENT, **(headers or {})}
+        self._headers |= transport.headers if transport else {}
+        self._transport = transport
         self._seconds = ANSWER_SECONDS if seconds is None else seconds
         self.host = host
         self._warn = warn
         #: The last of those warnings. Empty it before a call to see whether that brings one.
         self.warning = ""
-        self.path = socket_path(host)
+        self._path = "" if transport else socket_path(host)
         self._idle: list[Connection] = []  # taken and given back whole: signals call, too
 
     def close(self) -> None:
@@ -187,6 +205,8 @@ class Client:
                 text = f"the daemon at {self.host} did not answer within {seconds:g} seconds"
                 raise Unreachable(f"{text}; see its log, and `swarmlet info`") from None
             if isinstance(exc, OSError | BrokenAnswer):
+                if self._transport and (reason := self._transport.failure()):
+                    raise Unreachable(reason) from None
                 text = f"the daemon at {self.host} closed the connection ({exc})"
                 raise Unreachable(f"{text}; see its log, and try again") from None
             raise
@@ -211,10 +231,12 @@ class Client:
 
     def connect(self) -> socket:
         """Return a connection that is the caller's. Raises Unreachable."""
+        if self._transport:
+            return self._transport.connect()
         connected = socket(AF_UNIX, SOCK_STREAM)
         connected.settimeout(CONNECT_SECONDS)
         try:
-            connected.connect(self.path)
+            connected.connect(self._path)
         except OSError as exc:
             connected.close()
             raise Unreachable(unreachable(self.host, exc)) from None
@@ -232,12 +254,9 @@ def socket_path(host: str) -> str:
     if not separator:
         if host.startswith("/"):
             return host
-        raise ClientError(f"host {host!r} is not an address; write unix:///path/to/swarmlet.sock")
+        raise ClientError(f"host {host!r} is not an address; write {ADDRESSES}")
     if scheme != "unix" or not rest.startswith("/"):
-        raise ClientError(
-            f"host {host!r}: only unix:///path can be reached; run swarmlet on the node itself, "
-            "for example over ssh"
-        )
+        raise ClientError(f"host {host!r} cannot be reached; write {ADDRESSES}")
     return rest
 
 

@@ -147,11 +147,12 @@ def test_usual_commands_load_little(line: str, heavy: set[str]) -> None:
     """No time is asserted; what it is spent on is."""
     program = (
         "import sys; before = set(sys.modules); from swarmlet.cli.entry import run; "
-        f"run(['-H', 'unix:///gone', *{line.split()!r}]); "
+        "import swarmlet.cli.app; swarmlet.cli.app.DEFAULT_HOST = 'unix:///gone'; "
+        f"run({line.split()!r}); "
         "print(*sorted(set(sys.modules) - before))"
     )
     words = [sys.executable, "-S", "-c", program]  # without what other packages load at the start
-    environment = {"PYTHONPATH": ":".join(sys.path)}
+    environment = {"PYTHONPATH": ":".join(sys.path), "HOME": "/gone"}
     done = subprocess.run(words, capture_output=True, text=True, env=environment)
     assert line == "--help" or "no daemon at unix:///gone" in done.stderr
     modules = set(done.stdout.splitlines()[-1].split())
