@@ -5,18 +5,24 @@ from __future__ import annotations
 import copy
 import json
 import re
+from dataclasses import replace
 
 import pytest
+from hypothesis import given, settings
 
 from swarmlet.api.cluster.redaction import MASK, redact, redact_event
+from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.api.http.call import Route
 from swarmlet.api.http.rights import ROLES, SECRET_FLAGS, SELF_SERVICE, WITHOUT_SIGN_IN, Right
 from swarmlet.api.http.router import Router
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
+from swarmlet.api.users.operators import scaled_or_restarted
 from swarmlet.http.exchange import Response
 from swarmlet.model import Replicated
 from tests.api.fake import H1, H2
 from tests.api.signedin import Gated
+from tests.api.test_convert import services
+from tests.specs import documents
 
 ROUTES = (*EARLY_ROUTES, *(route for load in LATE_ROUTES for route in load()))
 SECRET = "hunter2"
@@ -213,3 +219,19 @@ async def test_an_operator_drains_a_node_and_does_not_promote_it(site):
     assert await change({}, "&witness=1") == 403
     assert await change({"Availability": "drain"}) == 200
     assert (await site.ask(token, "GET", "/nodes/h3")).json["Spec"]["Availability"] == "drain"
+
+
+@settings(max_examples=50, deadline=None)
+@given(services)
+def test_any_spec_that_an_operator_sends_back_stays_as_it_is(spec):
+    shown = redact(write_service_spec(spec))
+    assert scaled_or_restarted(spec, shown) == spec
+    shown.pop("Swarmlet", None)  # as the Docker CLI does
+    assert scaled_or_restarted(spec, shown) == spec
+
+
+def test_a_spec_with_every_field_can_be_restarted():
+    spec = read_service_spec(documents.SERVICE)
+    shown = redact(write_service_spec(spec))
+    shown["TaskTemplate"]["ForceUpdate"] = 99
+    assert scaled_or_restarted(spec, shown).task == replace(spec.task, force_update=99)

@@ -10,6 +10,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
+from swarmlet.cli.app import App
 from swarmlet.cli.function import _Gateway
 from swarmlet.images.downloading import fetch
 from swarmlet.images.errors import RegistryError
@@ -71,7 +72,10 @@ def test_large_and_concatenated_gzip_streams_are_unpacked_whole() -> None:
 
 def test_a_function_answers_after_an_interim_answer() -> None:
     with answering(HINT + SOUP) as (host, _):
-        assert b"".join(_Gateway({"gateway": host}).stream("GET", "/")) == b"soup"
+        assert (
+            b"".join(_Gateway({"gateway": host}, App(), signs_in=False).stream("GET", "/"))
+            == b"soup"
+        )
 
 
 def test_an_address_may_have_spaces_and_any_letters() -> None:
