@@ -26,11 +26,14 @@ from swarmlet.model import (
 MASK = "********"
 #: Fields that hold the words of a command.
 _COMMANDS: Final = ("Args", "Cmd", "Command", "Entrypoint", "OnBuild")
+#: An object without any of these fields has nothing to redact.
+_SUSPECTS: Final = frozenset({*_COMMANDS, "Config", "Data", "Env", "Options", "Test"})
 #: Options of volume and log drivers whose values are no secret.
 _PLAIN_OPTIONS: Final = frozenset({"type", "size", "copies", "failover", "max-size", "max-file"})
 #: In the text of a JSON string: the user and password of a URL, and what follows `password=`.
 _URL_USER: Final = re.compile(r'://(?:[^/"\\\s]|\\.){1,2048}@')
-_PARAMETER: Final = re.compile(r'(?i)(password|passwd|secret|token)=(?:[^&,"\\\s]|\\.)+')
+_AFTER_NAME: Final = "|".join(f"(?<={name}=)" for name in ("password", "passwd", "secret", "token"))
+_PARAMETER: Final = re.compile(rf'=(?i:{_AFTER_NAME})(?:[^&,"\\\s]|\\.)+')  # `=` is found fast
 
 
 def mask_service(service: Service) -> Service:
@@ -100,7 +103,7 @@ def redact_json(text: bytes) -> bytes:
         return text
     document = json.loads(text, object_hook=_redact_object)
     redacted = _URL_USER.sub(f"://{MASK}@", json.dumps(document, separators=(",", ":")))
-    return _PARAMETER.sub(rf"\1={MASK}", redacted).encode() + b"\n"
+    return _PARAMETER.sub(f"={MASK}", redacted).encode() + b"\n"
 
 
 def redact_event(line: bytes) -> bytes:
@@ -115,6 +118,8 @@ def redact_event(line: bytes) -> bytes:
 
 def _redact_object(members: dict[str, Any]) -> dict[str, Any]:
     """Labels are objects with any names, so the type of a value is checked along with its name."""
+    if _SUSPECTS.isdisjoint(members):
+        return members
     if isinstance(env := members.get("Env"), list):
         members["Env"] = [_mask_variable(entry) for entry in env]
     for name in _COMMANDS:
