@@ -69,7 +69,7 @@ RUN_ENTRIES = (
     *("swarmlet.sock", "cri.sock", "zygote.sock", "zygote.lock", "zygote.log", "containers"),
     *("netns", "leeway", "sysctls", "sysctls.new", "mnt", "in-hand", "ends.json", "fatal-signal"),
     *("unready", "swarmlet.sock.resting", "reserved-ports", "reserved-ports.new", "log-tls"),
-    *("registry-auth.json", "gateway-password", "helpers", "replicated", "trial"),
+    *("registry-auth.json", "gateway-password", "helpers", "replicated", "trial", "users.sock"),
 )
 MNT_DETACH, UMOUNT_NOFOLLOW = 2, 8  # <sys/mount.h>
 
