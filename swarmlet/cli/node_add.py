@@ -269,6 +269,8 @@ def add(
     """
     if not all(targets):
         raise Misuse("an address is empty")
+    if not packages:  # this machine may have another version than that swarm
+        app.require_local("`node add` without --package", "give the package that the swarm runs")
     if shutil.which("ssh") is None:
         raise Failure("the program ssh is missing: apt-get install openssh-client")
     app.client.get("/swarmlet/tokens")  # which only a manager of a swarm answers

@@ -125,6 +125,7 @@ def test_an_odd_address_is_refused_and_not_repeated(host):
     [
         *("doctor", "audit", "cri", "ingress serve", "function serve", "function ls"),
         "function invoke figlet",
+        "node add root@127.0.0.1",
         "run -v ./data:/data busybox",
         "create --mount type=bind,source=../data,target=/data busybox",
         "build --build-context more=. .",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import signal
 import subprocess
@@ -16,9 +17,11 @@ from tests.lab.release import write_command
 
 pytestmark = [
     pytest.mark.level5,
+    pytest.mark.costly,
     pytest.mark.skipif(not (OPENSSH.exists() and PLUGINS.exists()), reason="see scripts/test"),
 ]
 
+PASSWORD = "correct horse"
 FILES = {
     "Dockerfile": "FROM busybox\nCOPY page /page\n",
     "page": "made at the desk\n",
@@ -112,3 +115,33 @@ async def test_a_site_by_ssh_and_by_https() -> None:
             lambda: site.run("pgrep", "-af", "dial-stdio", check=False),
             until=lambda done: done.code,
         )
+
+        for name, role in (("anna", "admin"), ("otto", "operator")):
+            await desk(f"swarmlet user add {name} --role {role} --password-stdin", stdin=PASSWORD)
+        enabled = await desk("swarmlet dashboard enable")
+        url = re.findall(r"Address: +(\S+)", enabled)[0]
+        fingerprint = re.findall(r"SHA-256 (\S+)", enabled)[0]
+        await desk("swarmlet dashboard ca > ca.crt && swarmlet user token create otto pc > token")
+        add = f"swarmlet context add web {url} --user anna --password-stdin"
+        assert "not trusted" in await desk(add, code=1, stdin=PASSWORD)
+        await desk(f"{add} --fingerprint {fingerprint} && swarmlet context use web", stdin=PASSWORD)
+        assert re.search(rf"web +\* +{url} +anna", await desk("swarmlet context ls"))
+        await work(desk, "two")
+        assert "anna (token h2-" in await desk("swarmlet service history two_web")
+
+        otto = f"SWARMLET_TOKEN=$(cat token) SWARMLET_CA_FILE=ca.crt swarmlet -H {url}"
+        await desk(f"{otto} service scale two_web=2 && {otto} service update -q --force two_web")
+        await desk(f"{otto} service rollback -q two_web")
+        assert await desk("swarmlet exec two_web.2 sh -c 'echo $DB'") == "hunter2\n"
+        looks = "status", "service inspect two_web", "stack ps two", "ps --no-trunc", "node ls"
+        for look in (*looks, "inspect two_web.1", "events --since 1h --until 0s", "system history"):
+            assert "hunter2" not in await desk(f"{otto} {look}")
+        for change in (
+            "exec two_web.1 true",
+            "service update --env-add A=1 two_web",
+            "token worker",
+        ):
+            assert "role admin" in await desk(f"! {otto} {change} 2>&1")
+        await desk(f"{otto} node update --availability drain h1")
+        await desk("swarmlet user rm otto")
+        assert "revoked" in await desk(f"{otto} node ls", code=1)
