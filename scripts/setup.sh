@@ -14,9 +14,10 @@ packages_needed="nftables iptables libnftables1 libseccomp2 conntrack iproute2 u
 # What some tests hold us to besides: a registry, the tools that others make images with, other
 # runtimes and an init for them, the WireGuard for kernels without one, a compiler for a stand-in,
 # a file system by FUSE, mkfs.ext4, journald, a TPM with the libraries that systemd needs for it, restic, SQLite,
-# an ACME CA, Prometheus and a browser.
+# PostgreSQL, an ACME CA, Prometheus and a browser.
 packages_of_tests="wireguard-go docker-registry skopeo umoci podman crun runc containerd tini gcc
-  catatonit libc6-dev bindfs e2fsprogs systemd swtpm tpm2-tools restic sqlite3 binutils xz-utils zstd pebble prometheus chromium"
+  catatonit libc6-dev bindfs e2fsprogs systemd swtpm tpm2-tools restic sqlite3 binutils xz-utils zstd pebble prometheus chromium
+  postgresql"
 
 # packages NAME...: install those of these Debian packages that are missing.
 packages() {

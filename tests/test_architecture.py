@@ -49,9 +49,10 @@ MAY_IMPORT = {
     "stack": "api.convert addons.ingress client model docker",
     "addons": "runtime.syscalls runtime.mounttable stack client http images model grpc docker",
     "upgrade": "model client runtime",
+    "adopt": "stack api.convert client model",
     "setup": "model.nodefacts model.versions upgrade overlay engine network runtime client",
-    "cli": "stack addons setup upgrade daemon client api.convert build.patterns images model "
-    "docker",
+    "cli": "stack addons setup upgrade adopt daemon client api.convert build.patterns images "
+    "model docker",
     "daemon": "upgrade.layout raft overlay api http agent engine network "
     "manager build images runtime cluster transport identity swim "
     "storage.control model docker",

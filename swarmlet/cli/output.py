@@ -135,7 +135,7 @@ def inspect_each(
 
 def render_table(rows: Sequence[Row], columns: Columns) -> list[str]:
     table = [[header for header, _ in columns]]
-    table += [[_clean(row.get(name, "")) for _, name in columns] for row in rows]
+    table += [[printable(row.get(name, "")) for _, name in columns] for row in rows]
     return _align(table)
 
 
@@ -145,7 +145,7 @@ def _render_raw(rows: Sequence[Row], columns: Columns) -> list[str]:
     for row in rows:
         for header, name in columns:
             title = header.lower().replace(" ", "_")
-            lines.append(f"{title}: {_clean(row.get(name, ''))}".rstrip())
+            lines.append(f"{title}: {printable(row.get(name, ''))}".rstrip())
         lines.append("")
     return lines
 
@@ -159,14 +159,14 @@ def _align(table: list[list[str]]) -> list[str]:
     return lines
 
 
-def _clean(text: str) -> str:
+def printable(text: str) -> str:
     """What came from elsewhere may hold anything: no line breaks, no escape codes."""
     return "".join(c if c.isprintable() else " " for c in text)
 
 
 def clean_texts(document: Mapping[str, Any]) -> dict[str, Any]:
     """Return *document* with texts that can be printed as they are."""
-    return {k: _clean(v) if isinstance(v, str) else v for k, v in document.items()}
+    return {k: printable(v) if isinstance(v, str) else v for k, v in document.items()}
 
 
 def _render_custom_table(rows: Sequence[Row], columns: Columns, text: str) -> list[str]:

@@ -119,6 +119,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         "doctor": ("doctor:doctor", "Check whether this machine has what swarmlet needs"),
         "install": ("install:install", "Install and start the daemon as a systemd service"),
         "uninstall": ("install:uninstall", "Remove the service, and with --purge all data"),
+        "adopt": ("adopt:adopt", "Take over what a Docker on this host runs"),
         "daemon": ("daemon:daemon", "Run the daemon in the foreground"),
         "cri": ("servers:cri", "Serve Kubernetes' container runtime interface"),
         "audit": ("audit:audit", "Check how well containers are isolated on this machine"),
@@ -402,6 +403,7 @@ PLACES = sorted(
 )
 #: Commands that act on this machine itself, and refuse the daemon of another.
 LOCAL = {
+    "adopt:adopt": "adopt",
     "audit:audit": "audit",
     "daemon:daemon": "daemon",
     "doctor:doctor": "doctor",

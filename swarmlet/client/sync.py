@@ -68,6 +68,9 @@ class Client:
     """Calls the API at *host*, `unix:///path` or a path. Values of *query* that are None are left
     out, True is 1, a dict or list becomes JSON, a tuple is given item by item."""
 
+    #: What each path begins with: the version of the API.
+    prefix = API_PREFIX
+
     def __init__(
         self,
         host: str = DEFAULT_HOST,
@@ -193,7 +196,7 @@ class Client:
     ) -> tuple[Connection, Answer]:
         connection = self._connection()
         connection.sock.settimeout(seconds)
-        target = target_of(path, query or {})
+        target = target_of(path, query or {}, self.prefix)
         try:
             answer = connection.ask(method, target, {**self._headers, **headers}, body)
             if answer.status >= 400:
@@ -243,9 +246,9 @@ class Client:
         return connected
 
 
-def target_of(path: str, query: Mapping[str, Any]) -> str:
+def target_of(path: str, query: Mapping[str, Any], prefix: str = API_PREFIX) -> str:
     """Return what a request names: the path with the API's version, and the query."""
-    return API_PREFIX + _quote(path, b"/:@") + _encode_query(query)
+    return prefix + _quote(path, b"/:@") + _encode_query(query)
 
 
 def socket_path(host: str) -> str:

@@ -16,7 +16,8 @@ The life of a daemon
     6. When the daemon ends, containers run on; unless the host shuts down (hostshutdown.py).
 
 The map
-    the process     main config preflight memory sdnotify latemodules stackdump dns gatewaysubnet
+    the process     main config preflight memory sdnotify loader latemodules stackdump dns
+                    gatewaysubnet
     every host      daemon events imagegc imagesharing registry passwords localcalls swarmnetworks
                     metricsserver listenretry
     membership      membership joining founding enrolment admission removal clonednode

@@ -28,6 +28,7 @@ from swarmlet.daemon.loader import trim
 #: Where late modules are, and what there belongs to other programs.
 PACKAGES = ("raft", "overlay", "swarmlet")
 NOT_OURS = (
+    "swarmlet.adopt",
     "swarmlet.client",
     "swarmlet.cli",
     "swarmlet.addons.acme",

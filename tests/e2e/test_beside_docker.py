@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
-import signal
 from functools import partial
 from ipaddress import ip_network
 from itertools import combinations
@@ -14,59 +12,18 @@ import pytest
 import trio
 
 from tests.e2e.cluster import SERVE_NAME, Swarm, a_few_at_once
+from tests.e2e.dockerd import PREPARE, Dockerd, needs_dockerd
 from tests.images.busybox import busybox_rootfs
-from tests.lab import Completed, Host, Lab, eventually
-from tests.lab.host import Running
+from tests.lab import Host, Lab, eventually
 
-DOCKERD = Path(__file__).parents[2] / "build/clients/bin/dockerd"
-BELOW = "containerd", "containerd-shim-runc-v2", "runc", "iptables"
-
-pytestmark = [
-    pytest.mark.level5,
-    pytest.mark.skipif(
-        not (DOCKERD.exists() and all(map(shutil.which, BELOW))),
-        reason="scripts/test installs dockerd, containerd and runc",
-    ),
-]
+pytestmark = [pytest.mark.level5, needs_dockerd]
 
 IMAGE = "localhost/b"
-SOCKET = "unix:///run/docker.sock"
 MESH, HOST_MODE, DOCKERS = 8080, 8081, 8082
-#: What dockerd and containerd write beside their own folders stays in the host. A new namespace
-#: takes its forwarding from the machine, and Docker shuts FORWARD only if it finds that off.
-PREPARE = """
-mkdir -p /run/upper/etc /run/upper/opt /run/work/etc /run/work/opt
-cp /etc/hosts /etc/resolv.conf /run/upper/etc
-for one in /etc /opt; do
-  mount -t overlay -o lowerdir=$one,upperdir=/run/upper$one,workdir=/run/work$one own $one
-done
-echo {} > /run/docker.json
-echo 1000000 > /run/keys && mount --bind /run/keys /proc/sys/kernel/keys/root_maxkeys
-sysctl -qw net.ipv4.ip_forward=0
-"""
 
 
-class Docker:
-    """Docker's daemon in a host, with a web server that comes back when it does."""
-
-    def __init__(self, host: Host) -> None:
-        self.host = host
-        self._daemon: Running | None = None
-
-    async def __call__(self, *words: str) -> Completed:
-        return await self.host.run("docker", "--host", SOCKET, *words)
-
-    async def start(self) -> None:
-        with self.host.log.open("ab") as log:
-            self._daemon = await self.host.popen(
-                *(str(DOCKERD), "--host", SOCKET, "--log-level=warn", "--userland-proxy=false"),
-                *("--data-root", str(self.host.folder / "docker"), "--storage-driver=vfs"),
-                *("--config-file=/run/docker.json", "--exec-opt=native.cgroupdriver=cgroupfs"),
-                *("--cgroup-parent", f"/{self.host.cgroup_parent}/docker"),
-                stdout=log,
-                stderr=log,
-            )
-        await eventually(lambda: self("ps"))
+class Docker(Dockerd):
+    """With a web server that comes back when the daemon does."""
 
     async def install(self, rootfs: Path) -> None:
         await self.start()
@@ -75,12 +32,6 @@ class Docker:
             *("run", "--detach", "--name=theirs", "--hostname=theirs", "--restart=always"),
             *("--stop-signal=KILL", f"--publish={DOCKERS}:80", IMAGE, *SERVE_NAME),
         )
-
-    async def restart(self) -> None:
-        assert self._daemon
-        self._daemon.send(signal.SIGTERM)
-        await self._daemon.wait()
-        await self.start()
 
     async def fetch(self, target: str) -> str:
         return (await self("exec", "theirs", *wget(target))).stdout.strip()
