@@ -46,7 +46,6 @@ def install(
     service.require_root()
     os.umask(0o022)
     installation = Installation(ROOT)
-    had_version = bool(installation.version_at(CURRENT))
     try:
         ROOT.mkdir(parents=True, exist_ok=True)
         with installation.lock():
@@ -55,11 +54,11 @@ def install(
     except (UpgradeError, OSError) as error:
         raise InstallError(str(error)) from error
     program, command = str(ROOT / PROGRAMS[0]), service.command_of(text_of(service.UNIT))
-    if had_version and command[:1] == [program] and not options and not force:
+    if command[:1] == [program] and not options and not force:
         if start:
             service.systemctl("restart" if is_moved else "start", service.UNIT.name)
         return
-    if command and not options and not force:  # pip's: the package takes its place
+    if command and not options and not force:  # of a pip installation in another place
         options, force = command[2:], True
     service.install(options, start=start, force=force, report=report, executable=program)
 

@@ -21,6 +21,15 @@ import acme.client, compression.zstd, google.protobuf, lzma, sqlite3, ssl, zonei
 import swarmlet.daemon.manager, swarmlet.daemon.membership, swarmlet.stack.compose.schema
 print(ssl.get_default_verify_paths().capath, zoneinfo.TZPATH, zoneinfo.ZoneInfo("Europe/Oslo"))
 """
+#: The program and the unit of an installation with pip in /opt/swarmlet.
+AS_THE_MANUAL_SAYS = """
+install -D "$1" /opt/swarmlet/bin/swarmlet
+ln -sf /opt/swarmlet/bin/swarmlet /usr/local/bin/
+"$1" install --no-start --name=till
+sed -i "s|$1|/opt/swarmlet/bin/swarmlet|" /etc/systemd/system/swarmlet.service
+systemctl daemon-reload
+systemctl start swarmlet
+"""
 
 
 def test_versions_are_ordered_by_release_and_then_by_the_time_of_their_commit() -> None:
@@ -65,7 +74,8 @@ async def test_packages_take_over_from_pip_and_from_each_other() -> None:
             container = json.loads((await host.api("GET", "/containers/db/json")).body)
             return server.split()[0].removeprefix("swarmlet/"), container["State"]["Pid"]
 
-        await init.run(str(Path(sys.executable).with_name("swarmlet")), "install", "--name=till")
+        by_pip = str(Path(sys.executable).with_name("swarmlet"))
+        await init.run("sh", "-ec", AS_THE_MANUAL_SAYS, "sh", by_pip)
         tar = busybox_rootfs(Path(lab.folder) / "busybox.tar")
         await host.run("swarmlet", "image", "import", str(tar), "busybox")
         await host.run("swarmlet", "run", "-d", "--name=db", "busybox", "sleep", "999")
@@ -91,4 +101,7 @@ async def test_packages_take_over_from_pip_and_from_each_other() -> None:
         assert await running() == ("1.2", pid)
 
         await init.run(SWARMLET, "uninstall")
-        assert (host.state_dir / "images").exists()
+        await init.run(by_pip, "install", "--name=elsewhere")
+        await init.run(SWARMLET, "install")
+        said = await init.run(SWARMLET, "info", "--format={{.Name}} {{.ServerVersion}} {{.Images}}")
+        assert said.stdout == "elsewhere 1.2 1\n"
