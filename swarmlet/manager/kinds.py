@@ -23,7 +23,7 @@ from swarmlet.manager.errors import Conflicting, NotFound
 from swarmlet.manager.lookup import check_version
 from swarmlet.model import NodeId, Object, Role, Table
 from swarmlet.util.records import dataclass
-lazy from swarmlet.manager import alerts
+lazy from swarmlet.manager import alerts, fleet
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,6 +94,19 @@ KINDS: Final[frozendict[Table, Kind]] = frozendict(
         Table.ALERT: Kind(
             is_named=False,
             admit=lambda put, asked, current: alerts.admit(put.state, asked, current),
+        ),
+        Table.FLEET: Kind(
+            is_named=False,
+            admit=lambda put, asked, current: fleet.admit(
+                _admit_if_current(put, asked, current), current
+            ),
+            release=lambda state, delete, row: fleet.check_no_sites(state),
+        ),
+        Table.FLEET_SITE: Kind(
+            is_named=False,
+            admit=lambda put, asked, current: fleet.admit_site(
+                put.state, _admit_if_current(put, asked, current), current
+            ),
         ),
         Table.IMAGE_TAG: Kind(
             is_named=False,

@@ -65,6 +65,8 @@ class Table(enum.StrEnum):
     INVITATION = "invitation"
     HISTORY = "history"
     UPGRADE = "upgrade"
+    FLEET = "fleet"
+    FLEET_SITE = "fleet_site"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -82,6 +84,8 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.INVITATION: 25,
     Table.HISTORY: 25,
     Table.UPGRADE: 25,
+    Table.FLEET: 25,
+    Table.FLEET_SITE: 25,
 }
 
 
@@ -812,6 +816,40 @@ class Alert:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Fleet:
+    """This swarm's part in a fleet, as its hub or as a site. There is at most one."""
+
+    table: ClassVar[Table] = Table.FLEET
+
+    id: str = "fleet"
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    site: str = ""  # this swarm's name in the fleet; "" on the hub
+    addresses: tuple[str, ...] = ()  # HOST:PORT, where sites reach the hub
+    hub_certificate: str = ""  # PEM, as are the next two
+    certificate: str = ""  # this swarm's own
+    key: str = field(default="", repr=False)
+    listen: str = ""  # of the hub: [ADDRESS:]PORT
+    token_key: bytes = field(default=b"", repr=False)  # of the hub: it signs join tokens
+    view_only: bool = False  # of a site: the hub's users are viewers here
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FleetSite:
+    """A site that has joined this hub. What it reports is never stored."""
+
+    table: ClassVar[Table] = Table.FLEET_SITE
+
+    id: str  # its name
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    certificate: str = ""  # PEM; the only one that the hub accepts for this name
+    labels: Mapping[str, str] = frozendict()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ApiToken:
     name: str
     digest: str = field(repr=False)  # SHA-256 of the token
@@ -949,5 +987,7 @@ Object: TypeAlias = (
     | Invitation
     | HistoryEntry
     | Alert
+    | Fleet
+    | FleetSite
     | Upgrade
 )
