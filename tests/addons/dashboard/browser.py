@@ -26,11 +26,11 @@ AXE = WEB / "node_modules/axe-core/axe.min.js"
 CHROMIUM = shutil.which("chromium")
 PASSWORD = "correct horse"
 SCREENSHOTS = os.environ.get("SWARMLET_SCREENSHOTS")
-#: Each with its colour scheme and its width. The first two have all colours and both layouts.
+#: Each with its colour scheme and its width. The last two have all colours and both layouts.
 LOOKS: dict[str, tuple[Literal["light", "dark"], int]] = {
+    **({"light": ("light", 1280)} if SCREENSHOTS else {}),
     "phone": ("light", 360),
     "dark": ("dark", 1280),
-    **({"light": ("light", 1280)} if SCREENSHOTS else {}),
 }
 _AXE_FINDINGS = """async () => (await axe.run({resultTypes: ["violations"]})).violations
     .filter((one) => ["serious", "critical"].includes(one.impact))
@@ -57,6 +57,10 @@ async def browse(lab: Lab, story: Callable[[Browser], None]) -> None:
             browser = playwright.chromium.launch(executable_path=program, args=["--disable-gpu"])
             try:
                 story(browser)
+            except Exception:
+                for page in (page for context in browser.contexts for page in context.pages):
+                    print(page.url, page.locator("body").aria_snapshot(), sep="\n")
+                raise
             finally:
                 browser.close()
 

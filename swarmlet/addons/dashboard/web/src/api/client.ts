@@ -60,6 +60,8 @@ export async function open(
       headers: { "Swarmlet-Session-Key": sentKey, "Content-Type": "application/json" },
       body: body === undefined ? null : JSON.stringify(body),
       signal: abort ?? null,
+      // Else it would queue behind a request for the same URL that hangs at a lost manager.
+      cache: "no-store",
     });
   } catch {
     throw lost(method);
@@ -79,12 +81,23 @@ function lost(method: string): ApiError {
 
 /** Returns the whole answer, with the daemon's warning if it has one. Throws ApiError. */
 export async function read(method: string, target: string, body?: unknown, abort?: AbortSignal) {
-  const late = AbortSignal.timeout(1000 * (method === "GET" ? READ_SECONDS : WRITE_SECONDS));
-  const response = await open(method, target, body, abort ? AbortSignal.any([abort, late]) : late);
-  const text = await response.text().catch(() => {
-    throw lost(method);
-  });
-  return { text, warning: response.headers.get("Warning") ?? "" };
+  const late = new AbortController();
+  const seconds = method === "GET" ? READ_SECONDS : WRITE_SECONDS;
+  const timer = setTimeout(() => late.abort(), 1000 * seconds);
+  try {
+    const response = await open(
+      method,
+      target,
+      body,
+      AbortSignal.any([late.signal, abort ?? late.signal]),
+    );
+    const text = await response.text().catch(() => {
+      throw lost(method);
+    });
+    return { text, warning: response.headers.get("Warning") ?? "" };
+  } finally {
+    clearTimeout(timer);
+  }
 }
 
 export async function call<T = undefined>(
@@ -110,7 +123,10 @@ interface Session {
   Key: string;
 }
 
+let signingOut: Promise<void> | undefined;
+
 export async function signIn(how: "session" | "invitation", form: object): Promise<void> {
+  await signingOut; // its answer removes the cookie, and takes seconds if there is no leader
   const session = await call<Session>("POST", `/ui/api/${how}`, form);
   localStorage.setItem(KEY_ITEM, session.Key);
   signedOutBecause.value = "";
@@ -123,9 +139,10 @@ export async function checkSession(): Promise<void> {
   if (key() && (User.Name !== user.value?.Name || User.Role !== user.value.Role)) user.value = User;
 }
 
-export async function signOut(): Promise<void> {
-  // Without its key the cookie is of no use, also if no manager hears of the sign-out.
-  await call("DELETE", "/ui/api/session", undefined, AbortSignal.timeout(5000)).catch(() => {});
+/** Without its key the cookie is of no use, also if no manager hears of the sign-out. */
+export function signOut(): void {
+  const late = AbortSignal.timeout(5000);
+  signingOut = call("DELETE", "/ui/api/session", undefined, late).catch(() => {});
   endSession("");
 }
 

@@ -159,7 +159,7 @@ async function watch(abort: AbortSignal): Promise<void> {
       } else {
         // There is no leader to watch, but the manager still tells what it knows.
         [heardAt, lostSince.value] = [Date.now(), undefined];
-        await reload();
+        reload();
       }
       await sleep(RETRY);
     }

@@ -85,7 +85,7 @@ function Figures({ status, services }: { status: Status; services?: Service[] })
         {troubled?.length
           ? `${troubled.length} with problems`
           : Services
-            ? "All as specified"
+            ? "None has a problem"
             : "None yet"}
       </Figure>
       <Figure label="Tasks running" href={link("tasks")} value={RunningTasks.toLocaleString("en")}>
@@ -96,7 +96,7 @@ function Figures({ status, services }: { status: Status; services?: Service[] })
         href={link("volumes")}
         value={LastBackup ? <Time at={LastBackup} /> : "Never"}
       >
-        {LastBackup ? "Of the swarm and its volumes" : "No scheduled one was made"}
+        {LastBackup ? "Of the swarm and its volumes" : "No scheduled backup yet"}
       </Figure>
     </div>
   );
