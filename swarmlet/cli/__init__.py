@@ -11,7 +11,7 @@ How a command runs
 Most other files are one command or one group, and are named after it. Several commands share:
     common.py, flags.py      options and helpers; docker/parsing.py parses the values of flags
     output.py, terminal.py   tables, --format and -q; colours and progress lines
-    convergence.py, watch.py when a service has converged (pure), and waiting for that
+    watch.py                 shows the progress until a service has converged (stack/waiting.py)
     deployment.py            shows what stack/apply.py does
     attach.py, logstream.py  the streams of a container's process, and its logs
     archives.py, unpacking.py  tar archives to the daemon and from it

@@ -10,7 +10,7 @@ from typing import Any
 from swarmlet.cli.app import App, Failure, emit, progress
 from swarmlet.cli.common import for_each
 from swarmlet.cli.declare import Choice, Option, add_options
-from swarmlet.cli.watch import Watcher
+from swarmlet.cli.watch import ShownWatcher
 from swarmlet.stack.apply import IN_PART, Deployment, Hooks
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.plan import CREATE, REMOVE, UPDATE, Change
@@ -111,7 +111,7 @@ class ShownDeployment:
         return ""
 
 
-class StackWatcher(Watcher):
+class StackWatcher(ShownWatcher):
     """The Waiter of a deployment: it shows each service under its name."""
 
     def wait_for_dependency(self, name: str) -> None:

@@ -10,7 +10,7 @@ from swarmlet.cli.app import App, Failure, progress
 from swarmlet.cli.common import format_option
 from swarmlet.cli.declare import argument, command, pass_app
 from swarmlet.cli.output import show
-from swarmlet.cli.tasks import host_names
+from swarmlet.docker.tasks import host_names
 lazy from swarmlet.client.sync import Refused
 
 TYPE_CHECKING = False

@@ -439,7 +439,7 @@ def rm(app: App, services: tuple[str, ...], detach: bool, quiet: bool) -> None:
     # All are removed first, so that their tasks stop at the same time.
     try:
         for_each(services, remove)
-    except Failure as exc:
+    except (ClientError, Failure) as exc:
         failed.append(str(exc))
     with suppress(KeyboardInterrupt):  # the change is made
         for id_, name in () if detach else removed.items():
@@ -460,7 +460,7 @@ def _watch(
     wants_rollback: bool = False,
 ) -> None:
     """*names* of services by their ids; "" for one that the daemon has chosen."""
-    watcher = watch.Watcher(app.client, quiet=quiet)
+    watcher = watch.ShownWatcher(app.client, quiet=quiet)
     for id_, given in names.items():
         name = given or app.client.get(f"/services/{id_}")["Spec"]["Name"]
         watcher.add(id_, name, fresh=fresh, wants_rollback=wants_rollback)

@@ -8,9 +8,9 @@ from swarmlet.cli.app import App
 from swarmlet.cli.common import moment
 from swarmlet.cli.declare import Option, add_options, argument, command, pass_app
 from swarmlet.cli.logstream import print_log
-from swarmlet.cli.tasks import place_of
 from swarmlet.client.sync import Refused
 from swarmlet.docker.multiplexing import CONTAINER, PREFIX, read_details
+from swarmlet.docker.tasks import place_of
 from swarmlet.util.numerals import SHORT_ID
 
 TYPE_CHECKING = False

@@ -29,7 +29,7 @@ from swarmlet.cli.output import (
     short_image,
     show,
 )
-from swarmlet.cli.tasks import FILTER_IDS_MAX, place_of, remark_on
+from swarmlet.docker.tasks import FILTER_IDS_MAX, place_of, remark_on
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -33,8 +33,8 @@ from swarmlet.client.sync import ClientError, Refused
 from swarmlet.docker.parsing import parse_pair
 from swarmlet.docker.units import human_age, parse_size
 from swarmlet.util.numerals import parse_duration
-lazy from swarmlet.cli.convergence import rotation_lines
 lazy from swarmlet.cli.watch import watch_rotation
+lazy from swarmlet.stack.convergence import rotation_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

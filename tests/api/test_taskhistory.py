@@ -9,7 +9,6 @@ import pytest
 
 from swarmlet.api.cluster.taskhistory import rows_of
 from swarmlet.api.cluster.tasks import as_awaited
-from swarmlet.cli.convergence import count_failures
 from swarmlet.cluster.state import Draft
 from swarmlet.http.exchange import Peer
 from swarmlet.model import (
@@ -25,6 +24,7 @@ from swarmlet.model import (
     TaskState,
 )
 from swarmlet.model.identifiers import row_id
+from swarmlet.stack.convergence import count_failures
 from tests.api.fake import H1, NOW
 from tests.api.serving import Api
 from tests.api.test_services import create

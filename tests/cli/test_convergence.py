@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from swarmlet.cli.convergence import (
+from swarmlet.model.specs import BACKOFF_LIMIT
+from swarmlet.stack.convergence import (
     BARS_MAX,
     FAILURES_MAX,
     Convergence,
@@ -15,7 +16,6 @@ from swarmlet.cli.convergence import (
     count_failures,
     waiting_places,
 )
-from swarmlet.model.specs import BACKOFF_LIMIT
 
 NODES = [
     {

@@ -214,7 +214,7 @@ def interrupt(_: object, __: object) -> None:
 def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     for stack in ("shop", "other"):
         deploy(shell, "services: {old: {image: a}}", f"-d {stack}")
-    monkeypatch.setattr("swarmlet.cli.watch._Retries.ask", interrupt)
+    monkeypatch.setattr("swarmlet.stack.waiting.Retries.ask", interrupt)
     code, _, said = deploy(shell, WAITING, "--prune shop")
     assert (code, "deploy it again" in said) == (130, True)
     assert names(shell, "service") == ["other_old", "shop_db", "shop_old"]
@@ -229,7 +229,7 @@ def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, monkeypatch: pytest.Monk
 
 
 def test_ctrl_c_in_the_last_wait_ends_with_0(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("swarmlet.cli.watch._Retries.ask", interrupt)
+    monkeypatch.setattr("swarmlet.stack.waiting.Retries.ask", interrupt)
     code, out, _ = deploy(shell, "services: {a: {image: a}, b: {image: a}, c: {image: a}}", "shop")
     assert (code, out.count("continuing in background")) == (0, 1)
     code, out, _ = shell.type("swarmlet service rm shop_a shop_c")
@@ -697,7 +697,7 @@ def test_a_new_version_waits_for_its_migration(
     text = """services: {job: {image: V},
         web: {image: V, depends_on: {job: {condition: service_completed_successfully}}}}"""
     deploy(shell, text.replace("V", "a"))
-    monkeypatch.setattr("swarmlet.cli.watch._Retries.ask", interrupt)
+    monkeypatch.setattr("swarmlet.stack.waiting.Retries.ask", interrupt)
     for _ in range(2):
         code, out, _ = deploy(shell, text.replace("V", "b"), "shop")
         assert (code, "shop_web" in out) == (130, False)

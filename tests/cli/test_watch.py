@@ -16,6 +16,7 @@ from swarmlet.client.sync import Client, Refused
 from swarmlet.cluster.state import Draft
 from swarmlet.docker.multiplexing import PREFIX
 from swarmlet.model import TaskState
+from swarmlet.stack import waiting
 from tests.api.fake import H2
 from tests.api.fakecluster import NOW
 from tests.cli.world import Shell, open_shell
@@ -49,7 +50,8 @@ def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
-    monkeypatch.setattr(watch, "time", clock := Clock())
+    monkeypatch.setattr(waiting, "time", clock := Clock())
+    monkeypatch.setattr(watch, "time", clock)
     return clock
 
 
@@ -75,8 +77,8 @@ def test_a_slow_answer_makes_a_longer_pause(
 ) -> None:
     now, slept = [0.0], list[float]()
     clock = SimpleNamespace(monotonic=lambda: now[-1], sleep=slept.append)
-    monkeypatch.setattr(watch, "time", clock)
-    time_limit = watch._Retries(Client())
+    monkeypatch.setattr(waiting, "time", clock)
+    time_limit = waiting.Retries(Client())
     now.append(100.0)  # what came before the question does not count
     time_limit.ask(lambda: now.append(100.0 + took))
     time_limit.pause(within=0)
@@ -132,7 +134,7 @@ def test_names_cost_no_question_for_each_task(
 def test_more_services_than_one_question_takes_are_verified_in_turns(
     shell: Shell, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watch, "FILTER_IDS_MAX", 4)
+    monkeypatch.setattr(waiting, "FILTER_IDS_MAX", 4)
     assert (deploy(shell)[1].count("converged"), clock.now) == (6, 10)
 
 
@@ -222,7 +224,7 @@ def test_what_a_manager_knew_last_is_no_proof(shell: Shell, clock: Clock, back_a
     clock.events[1] = lambda: lose_majority("no manager leads")
     clock.events[back_at] = lambda: lose_majority("")
     code, out, said = shell.type("h2: swarmlet service create --name web a")
-    if back_at < watch.TIMEOUT_SECONDS:
+    if back_at < waiting.TIMEOUT_SECONDS:
         assert (code, "converged" in out, clock.now) == (0, True, back_at)
     else:
         assert (code, "converged" in out, "no manager leads" in said) == (1, False, True)
@@ -240,9 +242,9 @@ def test_it_waits_on_the_watch_of_a_leader_that_has_one(
             raise Refused(404, f"page not found: {path}")
         return {"Cursor": str(len(asked))}
 
-    monkeypatch.setattr(watch, "time", SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: None))
+    monkeypatch.setattr(waiting, "time", SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: None))
     monkeypatch.setattr(Client, "get", get)
-    time_limit = watch._Retries(Client())
+    time_limit = waiting.Retries(Client())
     for _ in range(3):
         time_limit.pause()
     assert asked == cursors

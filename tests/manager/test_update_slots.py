@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from swarmlet.cli.convergence import Convergence
 from swarmlet.manager.view import is_wanted
 from swarmlet.model import (
     Availability,
@@ -29,6 +28,7 @@ from swarmlet.model import (
     UpdateOrder,
     UpdatePhase,
 )
+from swarmlet.stack.convergence import Convergence
 from tests.manager.test_updater import rolling, with_image
 from tests.manager.world import World, service_spec, with_task
 

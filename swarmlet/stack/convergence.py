@@ -12,7 +12,7 @@ import math
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from swarmlet.cli.tasks import host_names, how_far, place_of
+from swarmlet.docker.tasks import host_names, how_far, place_of
 from swarmlet.docker.times import parse_moment
 from swarmlet.model.specs import BACKOFF_LIMIT
 from swarmlet.util.numerals import SHORT_ID, is_number
