@@ -7,6 +7,7 @@ acme/         the client that orders the ingress's certificates
 dashboard/    the web interface, and the API for users on the network
 cri/          the Container Runtime Interface, for a kubelet
 scan/         the packages in an image, and their known vulnerabilities
+gitops/       keeps stacks as a git repository says, and rolls stacks back
 backups/      scheduled backups of the swarm and its volumes, with restic
 
 They reach the daemon only through its API (swarmlet/client), and import none of its packages.

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from swarmlet.images.store import ImageStore
     from swarmlet.manager.imagepins import Pinned
     from swarmlet.manager.kinds import Delete
+    from swarmlet.manager.stacks import Activity
     from swarmlet.manager.view import View
     from swarmlet.manager.writer import Recorder
     from swarmlet.runtime.supervisor import Supervisor
@@ -199,6 +200,13 @@ class Sharing(Protocol):
         """Fetch the image from the node that has it, with its name; False if none has.
 
         *runs*: a container waits for it.
+        """
+        ...
+
+    async def prefetch(self, image: str, login: str, tell: Callable[[str], None]) -> None:
+        """Fetch and unpack *image*, which has a digest, as for a task. Raises ImageError.
+
+        An image that is not made for this node is left out.
         """
         ...
 
@@ -367,6 +375,11 @@ class Control(Protocol):
 
     @property
     def view(self) -> View: ...
+
+    @property
+    def stack_activity(self) -> Activity:
+        """Which deployments of stacks still go on, and what their sources have said."""
+        ...
 
     def asked_by(self, request: str, record: Recorder | None = None) -> Control:
         """This control for the one change that *request* asks for; "" for reads.

@@ -17,6 +17,7 @@ from swarmlet.util.plainjson import loads
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
+    from tarfile import TarInfo
     from typing import IO, Any
 
 
@@ -138,3 +139,10 @@ def fed(write: Callable[[IO[bytes]], object]) -> Iterator[IO[bytes]]:
         thread.join(FEED_TIMEOUT)
         if failures:
             raise failures[0]
+
+
+def tar_member(header: TarInfo, content: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield one member of a tar archive."""
+    yield header.tobuf()
+    yield from content
+    yield bytes(-header.size % 512)

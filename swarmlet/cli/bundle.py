@@ -11,6 +11,7 @@ import re
 import tarfile
 import tempfile
 import zipfile
+from functools import partial
 from importlib.metadata import Distribution, distributions
 from pathlib import Path
 
@@ -20,10 +21,12 @@ from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.client.plainhttp import PIECE_BYTES
 from swarmlet.client.sync import Refused
 from swarmlet.stack.sidecars import all_containers
+lazy from swarmlet.cli import bundle_stack
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
+    from typing import Any
 
 # The packages of this installation as wheels again, made without internet.
 #
@@ -105,38 +108,74 @@ WHEELS = "wheels"
     is_flag=True,
     help="Add the packages of swarmlet, for machines like this one.",
 )
+@option("--stack", default="", help="Create it with the newest revision of this stack.")
+@option(
+    "--since",
+    default="",
+    metavar="REVISION|FILE",
+    help="Leave out the layers of that revision, or of that bundle.",
+)
+@option("--deploy", is_flag=True, help="Deploy the stack of the bundle that is loaded.")
 @argument("action", metavar="create|load")
-@argument("names", metavar="SERVICE|IMAGE...|FILE", nargs=-1, required=True)
+@argument("names", metavar="[SERVICE|IMAGE...|FILE]", nargs=-1)
 @pass_app
-def bundle(app: App, action: str, names: tuple[str, ...], file: str, with_swarmlet: bool) -> None:
+def bundle(app: App, action: str, names: tuple[str, ...], deploy: bool, **options: Any) -> None:
     """Create or load a file with all images that services need, for a site without internet.
 
     Name images, or services to take the images that they use. Images that this node does not have
     are fetched from the nodes that do.
 
     swarmlet image bundle create web db busybox:1.36 -o site.tar
-    swarmlet image bundle load site.tar
+    swarmlet image bundle create --stack shop --since 4 -o update.tar
+    swarmlet image bundle load --deploy update.tar
     """
     if action == "load":
-        if len(names) > 1 or file != "-" or with_swarmlet:
+        if len(names) != 1 or options.pop("file") != "-" or any(options.values()):
             raise Misuse("load: name the one file to load, and nothing else")
-        for line in archives.send_archive(app, names[0], "/images/load", {"quiet": 1}):
-            emit(line.get("stream", "").strip())
-        return
-    if action != "create":
+        _load(app, names[0], deploys=deploy)
+    elif action != "create":
         raise Misuse(f"{action!r} is neither create nor load")
-    images = tuple(dict.fromkeys(image for name in names for image in _images_of(app, name)))
+    elif deploy:
+        raise Misuse("--deploy is for load")
+    else:
+        _create(app, names, **options)
+
+
+def _load(app: App, path: str, *, deploys: bool) -> None:
+    head = bundle_stack.head_of(path)
+    if head is None and deploys:
+        raise Failure(f"--deploy: {path} is not a file that was created with --stack")
+    deployment = head and bundle_stack.prepare_load(app, head, deploys=deploys)
+    for line in archives.send_archive(app, path, "/images/load", {"quiet": 1}):
+        emit(line.get("stream", "").strip())
+    if deployment:
+        deployment.run()
+    elif head:
+        emit(f"Add --deploy to deploy revision {head.revision} of stack {head.stack.name}.")
+
+
+def _create(
+    app: App, names: tuple[str, ...], file: str, with_swarmlet: bool, stack: str, since: str
+) -> None:
+    if bool(stack) == bool(names):
+        raise Misuse("create: name services and images, or give --stack")
+    if (since and not stack) or (stack and with_swarmlet):
+        raise Misuse("--since needs --stack, and --with-swarmlet needs names")
+    lines = list(dict.fromkeys(image for name in names for image in _images_of(app, name)))
     with tempfile.TemporaryDirectory(prefix="swarmlet-") as folder:
         wheels = collect_wheels(Path(folder)) if with_swarmlet else []
 
         def ask() -> Iterable[bytes]:
-            pieces = app.client.stream("GET", "/swarmlet/bundle", query={"names": images})
-            return _joined(wheels, pieces)
+            if stack:
+                pieces, lines[:] = bundle_stack.create(app, stack, since)
+                return pieces
+            query = {"names": tuple(lines)}
+            return _joined(wheels, app.client.stream("GET", "/swarmlet/bundle", query=query))
 
         archives.write_archive(file, ask)
     if file != "-":
-        for image in images:
-            emit(image)
+        for line in lines:
+            emit(line)
 
 
 def _images_of(app: App, name: str) -> list[str]:
@@ -155,8 +194,6 @@ def _joined(wheels: Iterable[Path], archive: Iterable[bytes]) -> Iterator[bytes]
     for wheel in wheels:
         header = tarfile.TarInfo(f"{WHEELS}/{wheel.name}")
         header.size = wheel.stat().st_size
-        yield header.tobuf(tarfile.PAX_FORMAT)
         with wheel.open("rb") as file:
-            yield from iter(lambda file=file: file.read(PIECE_BYTES), b"")  # type: ignore[misc]
-        yield bytes(-header.size % tarfile.BLOCKSIZE)
+            yield from archives.tar_member(header, iter(partial(file.read, PIECE_BYTES), b""))
     yield from archive

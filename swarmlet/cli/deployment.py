@@ -7,15 +7,20 @@ import tempfile
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from swarmlet.cli.app import App, Failure, emit, progress
+from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.common import for_each
-from swarmlet.cli.declare import Choice, Option, add_options
+from swarmlet.cli.declare import Choice, Option, Parsed, add_options
 from swarmlet.cli.watch import ShownWatcher
+from swarmlet.client.sync import ClientError
+from swarmlet.model.stacks import TIMEOUT_SECONDS
 from swarmlet.stack.apply import IN_PART, Deployment, Hooks
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.plan import CREATE, REMOVE, UPDATE, Change
+from swarmlet.stack.revisions import Intent, Recording
+from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.cli.build import build, trial_build
 lazy from swarmlet.cli.login import auth_header
+lazy from swarmlet.cli.stack_history import await_rollback
 
 DONE = {CREATE: "Created", UPDATE: "Updated", REMOVE: "Removed"}
 
@@ -34,6 +39,12 @@ IMAGE_OPTIONS = (
 )
 deploy_options = add_options(
     *IMAGE_OPTIONS,
+    Option("--atomic", is_flag=True, help="Roll the whole stack back if the deployment fails."),
+    Option(
+        "--timeout",
+        type=Parsed(parse_duration, "duration"),
+        help="Fail if the services have not converged by then (default: 10m with --atomic).",
+    ),
     Option("-d", "--detach", is_flag=True, help="Do not wait until all tasks run."),
     Option("-q", "--quiet", is_flag=True, help="Show no progress."),
 )
@@ -49,6 +60,12 @@ class ShownDeployment:
         self._name = stack.name
         self._quiet: bool = options["quiet"]
         self._detach: bool = options["detach"]
+        self._atomic: bool = options.get("atomic", False)
+        if self._detach and (self._atomic or options.get("timeout")):
+            raise Misuse("--atomic and --timeout wait for the services, so leave out --detach")
+        timeout = (options.get("timeout") or 0) / 1e9 or TIMEOUT_SECONDS * self._atomic
+        intent = Intent(atomic=self._atomic, source=options.get("source", ""))
+        self._recording = Recording(app.client, stack.name, intent)
         hooks = Hooks(
             note=progress,
             changed=self._show_change,
@@ -56,7 +73,7 @@ class ShownDeployment:
             auth_headers=lambda image: auth_header(image) if options["with_registry_auth"] else {},
             waiter=None
             if self._detach
-            else StackWatcher(app.client, quiet=self._quiet, wants_all=True),
+            else StackWatcher(app.client, quiet=self._quiet, wants_all=True, timeout=timeout),
         )
         self._deployment = Deployment(
             app.client, stack, changes, hooks, resolve_image=options["resolve_image"]
@@ -81,7 +98,17 @@ class ShownDeployment:
         self._deployment.prepare()
 
     def run(self, *, is_last: bool = True) -> None:
-        has_changed = self._deployment.run(is_last=is_last)
+        recording = self._recording
+        try:
+            # Ctrl-c must not make an atomic deployment succeed unverified.
+            has_changed = self._deployment.run(
+                is_last=is_last and not self._atomic, recording=recording
+            )
+        except (ClientError, Failure, KeyboardInterrupt) as exc:
+            if not recording.rollback:
+                raise
+            progress(f"swarmlet: {str(exc) or 'the deployment was interrupted'}")
+            raise Failure(await_rollback(self._app, self._name, recording.rollback)) from None
         if self._quiet:
             return
         if self._detach:  # the progress of a watched service names its nodes already

@@ -72,14 +72,18 @@ def _row(entry: Mapping[str, Any]) -> dict[str, str]:
     return {
         "ID": str(entry["ID"]),
         "Revision": str(entry["Revision"] or ""),
-        "When": time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(parse_time(entry["At"]))),
-        "Who": _who(entry["By"]),
+        "When": when(entry["At"]),
+        "Who": who(entry["By"]),
         "Action": entry["Action"],
         "Object": f"{entry['Kind'].replace('_', ' ')} {entry['Name']}",
     }
 
 
-def _who(by: Mapping[str, str]) -> str:
+def when(at: str) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(parse_time(at)))
+
+
+def who(by: Mapping[str, str]) -> str:
     name, detail = by["Name"], by["Detail"]
     forms = {
         "token": f"{name} (token {detail})",

@@ -439,7 +439,7 @@ def rm(app: App, services: tuple[str, ...], detach: bool, quiet: bool) -> None:
     # All are removed first, so that their tasks stop at the same time.
     try:
         for_each(services, remove)
-    except (ClientError, Failure) as exc:
+    except Failure as exc:
         failed.append(str(exc))
     with suppress(KeyboardInterrupt):  # the change is made
         for id_, name in () if detach else removed.items():

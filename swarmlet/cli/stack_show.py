@@ -137,7 +137,7 @@ def logs(app: App, stack: str, **options: Any) -> None:
 @argument("stacks", metavar="STACK...", nargs=-1, required=True)
 @pass_app
 def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
-    """Remove stacks: their services, networks, secrets and configs. Volumes stay.
+    """Remove stacks: their services, networks, secrets, configs and revisions. Volumes stay.
 
     swarmlet stack rm shop
     """
@@ -146,7 +146,9 @@ def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
     for stack in dict.fromkeys(stacks):
         filters = {"label": [f"{NAMESPACE}={stack}"]}
         own = {kind: app.client.get(f"/{kind}s", filters=filters) for kind in found}
-        if not any(own.values()):  # as with Docker, scripts remove a stack to be sure
+        if not _forget_revisions(app, stack) and not any(
+            own.values()
+        ):  # as with Docker, scripts remove a stack to be sure
             progress(f"there is no stack {stack}; `swarmlet stack ls` lists them")
         for kind, rows in own.items():
             found[kind] += rows
@@ -168,6 +170,18 @@ def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
         failed += _wait_for_end(app, stopping)
     if failed:
         raise Failure("\n".join(failed))
+
+
+def _forget_revisions(app: App, stack: str) -> bool:
+    """Return whether there were any. This comes first, or the stack's secrets would be kept."""
+    try:
+        if app.client.delete(f"/swarmlet/stacks/{stack.replace('/', ' ')}")["Followed"]:
+            emit(f"Stopped following stack {stack}")
+    except Refused as exc:
+        if exc.status not in (400, 404):
+            raise
+        return False
+    return True
 
 
 def _wait_for_end(app: App, services: list[str]) -> list[str]:

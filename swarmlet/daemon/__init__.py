@@ -24,6 +24,7 @@ The map
     a node          node listeners gossip gossipstate peercalls roots quorum clusterevents
                     floatingips proxies proxyfeed proxytable dashboard
     a manager       manager raftlog rafttransport logkeys imagepinning autoscaling backuptimer
+                    gitops
                     certifier alerting
     disasters       backup recovery splitbrain
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING
 from urllib.parse import quote
@@ -14,7 +14,7 @@ from swarmlet.api.backend import Shared, read_shared_untrusted
 from swarmlet.api.http.forwarding import look_at_leader
 from swarmlet.cluster.session import NodeView
 from swarmlet.images.catalog import ImageRecord
-from swarmlet.images.errors import BadReference, ImageNotFound
+from swarmlet.images.errors import BadReference, ImageNotFound, NoPlatform
 from swarmlet.images.manifest import Descriptor, architectures_for
 from swarmlet.images.peers import fetch_parts
 from swarmlet.images.reference import Digest, parse_reference
@@ -135,6 +135,16 @@ class NodeSharing:
             return False
         logger.info("image taken from another node name=%s digest=%s", name, found.digest)
         return True
+
+    async def prefetch(self, image: str, login: str, tell: Callable[[str], None]) -> None:
+        if self._node is None:
+            raise Unavailable("this node is not in a swarm")
+        await self.bring(image, runs=True)  # a node is told of the holders only for its tasks
+        try:
+            await self._node.agent.images.ensure(image, login, tell=tell)
+        except ImageNotFound as exc:
+            if not isinstance(exc.__cause__, NoPlatform):
+                raise
 
     async def gather(self, name: str) -> None:
         if self._node is None:

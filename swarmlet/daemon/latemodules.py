@@ -36,6 +36,7 @@ NOT_OURS = (
     "swarmlet.addons.backups",
     "swarmlet.addons.cri",
     "swarmlet.addons.functions",
+    "swarmlet.addons.gitops",
     "swarmlet.addons.ingress",
     "swarmlet.addons.proxy",
     "swarmlet.addons.scan",

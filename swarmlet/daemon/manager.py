@@ -73,6 +73,7 @@ from swarmlet.manager.view import View
 from swarmlet.model import (
     Cluster,
     ClusterId,
+    DeployState,
     Node,
     NodeFacts,
     NodeId,
@@ -92,6 +93,7 @@ from swarmlet.util.waiting import leaf_of, wait_any
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
 lazy from swarmlet.daemon.certifier import Certifier
+lazy from swarmlet.daemon.gitops import GitOps
 
 logger = logging.getLogger(__name__)
 
@@ -190,7 +192,9 @@ class Manager:
         is_after_boot: Callable[[], bool] = bool,
         look_up_image: LookUp = unknown,
         on_lead: Callable[[], None] = lambda: None,
+        socket: Path = Path(),
     ) -> None:
+        self._socket = socket
         self._on_lead = on_lead
         self._look_up_image = look_up_image
         self._is_after_boot = is_after_boot
@@ -346,6 +350,7 @@ class Manager:
                 nursery.start_soon(self._boundary.keep_up, late.run)
                 nursery.start_soon(self._boundary.keep_up, self._make_ingress_network, control)
                 nursery.start_soon(self._boundary.keep_up, self._certify, leadership)
+                nursery.start_soon(self._boundary.keep_up, self._run_gitops, control)
                 nursery.start_soon(self._give_way)
                 nursery.start_soon(self._watch_for_successor)
                 nursery.start_soon(Autoscaler(leadership, self._dial_api, self._boundary).run)
@@ -375,6 +380,15 @@ class Manager:
         ):
             await self.store.wait_beyond(self.store.state.index)
         await Certifier(leadership).run()
+
+    async def _run_gitops(self, control: Control) -> None:
+        """It is loaded only once a stack is followed, or may have to be rolled back."""
+        while not self.store.state.rows(Table.FOLLOWED_STACK) and not any(
+            row.state is DeployState.DEPLOYING and (row.atomic or row.restores is not None)
+            for row in self.store.state.rows(Table.STACK_REVISION).values()
+        ):
+            await self.store.wait_beyond(self.store.state.index)
+        await GitOps(self.store, control, self._socket, self._state_dir / "gitops").run()
 
     async def _watch_for_successor(self) -> None:
         while True:

@@ -580,6 +580,7 @@ class Node:
             missing_quorum=partial(votes_missed_by, self),
             is_after_boot=lambda: self.agent.is_after_boot,
             on_lead=lambda: self.agent.link.dial_now(),  # after a long wait it asks seldom
+            socket=self._settings.socket_path,
             report_copy=self.gossip.report_copy,
             pin_image=self.pinner.choose,
             look_up_image=self._look_up_image,

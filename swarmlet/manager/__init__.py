@@ -46,6 +46,7 @@ What always holds
 
 The map
     what users ask    control.py checks it, writer.py writes it once, errors.py says why not;
+                      stacks.py keeps the revisions of stacks, and stackcontent.py what they have;
                       kinds.py is the table of simple kinds (secrets, imagetags, attachments);
                       networks, imagepins, autolock, lookup, users; history records it
     orchestration     orchestrator slots jobs updater updateorder losthosts reaper autoscaling

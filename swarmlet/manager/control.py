@@ -45,6 +45,7 @@ from swarmlet.manager import (
     rootrotation,
     routing,
     secrets,
+    stacks,
     volumerequests,
     witnesses,
 )
@@ -125,6 +126,7 @@ class Control:
         self._own = own
         self._pin_image = pin_image
         self._check_gossip = check_gossip
+        self.stack_activity = stacks.Activity(leadership.now())
         #: What the user is to know of the change that was asked for.
         self.warnings: list[str] = []
 

@@ -20,6 +20,7 @@ from swarmlet.cluster.session import ClusterView, ImageView, ItemKey, Kind
 from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.filters import VersionId
 from swarmlet.manager.levels import SAFE_DEFAULTS
+from swarmlet.manager.stacks import kept_images
 from swarmlet.manager.view import View
 from swarmlet.model import Availability, Desired, NodeId, NodeState, Table, Task
 from swarmlet.model.identifiers import digest_in
@@ -167,7 +168,8 @@ def images_of(state: ClusterState, unended: Container[VersionId]) -> dict[str, s
         templates.append(service.spec.task)
         if service.previous_spec is not None:
             templates.append(service.previous_spec.task)
-    images = (c.image.partition("@") for template in templates for c in template.containers)
+    used = (container.image for template in templates for container in template.containers)
+    images = (image.partition("@") for image in (*kept_images(state), *used))
     return {digest: name for name, _, digest in images if digest}
 
 

@@ -24,6 +24,7 @@ from swarmlet.manager.decisions import (
 )
 from swarmlet.manager.logretention import explains_stop
 from swarmlet.manager.secrets import named_again, unneeded
+from swarmlet.manager.stacks import of_removed_stacks
 from swarmlet.manager.stickynodes import has_home, last_with_data
 from swarmlet.manager.taskindex import ServiceTasks, TaskIndex, Tasks, index_of
 from swarmlet.manager.view import View, history_key
@@ -65,6 +66,7 @@ def reap_in_steps(
         if service_tasks.history:
             decisions.extend((yield from _beyond_history(state, id_, service_tasks)))
     decisions.add(_revisions(view, task_index))
+    decisions.extend(map(Forget, of_removed_stacks(state)))
     decisions.extend(map(Forget, unneeded(state)))
     decisions.extend(map(Relist, named_again(state)))
     for token in state.join_tokens.values():

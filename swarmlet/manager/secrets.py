@@ -10,9 +10,19 @@ from swarmlet.cluster.state import ClusterState
 from swarmlet.docker.wellknown import CONTENT_BYTES_MAX
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.errors import Conflicting
+from swarmlet.manager.stacks import payloads_to_restore
 from swarmlet.manager.updater import SETTLED, is_current
 from swarmlet.manager.view import is_wanted
-from swarmlet.model import Config, FileReference, Secret, Service, ServiceSpec, Task, TaskTemplate
+from swarmlet.model import (
+    Config,
+    FileReference,
+    Secret,
+    Service,
+    ServiceSpec,
+    Table,
+    Task,
+    TaskTemplate,
+)
 from swarmlet.model.validation import check_labels, check_name
 from swarmlet.util.codec import pack
 
@@ -55,7 +65,8 @@ def release[P: (Secret, Config)](state: ClusterState, current: P, *, if_unused: 
     """Return what stays when *current* is deleted. Raises Conflicting while a service names it.
 
     It is hidden, and its name is free, while an update may still be rolled back to it or a task
-    goes on with it; see unneeded(). With *if_unused* that is refused, too.
+    goes on with it; see unneeded(). With *if_unused* that is refused, too. It is also hidden
+    while a revision of a stack has it.
     """
     cls, id_ = type(current), current.id
     kind = cls.table.value
@@ -72,8 +83,7 @@ def release[P: (Secret, Config)](state: ClusterState, current: P, *, if_unused: 
             f"first, with `service update --{kind}-rm {current.name}`{wait} {_as_docker(users)}"
         )
     if may_hide and id_ in _needed(state, cls):
-        labels = current.labels if len(pack(current.labels)) <= HIDDEN_LABELS_BYTES_MAX else {}
-        return dataclasses.replace(current, removed=True, labels=labels)
+        return _hidden(current)
     for service, task in _older_tasks(state):
         if id_ in _ids_in(state.template_of(task), cls):
             node = state.nodes.get(task.node)
@@ -83,7 +93,16 @@ def release[P: (Secret, Config)](state: ClusterState, current: P, *, if_unused: 
                 f"earlier version{where} still has it; wait until that is replaced (see `service "
                 f"ps {service.spec.name}`) {_as_docker([service.spec.name])}"
             )
-    return None
+    return _hidden(current) if id_ in _of_revisions(state) else None
+
+
+def _hidden[P: (Secret, Config)](row: P) -> P:
+    labels = row.labels if len(pack(row.labels)) <= HIDDEN_LABELS_BYTES_MAX else {}
+    return dataclasses.replace(row, removed=True, labels=labels)
+
+
+def _of_revisions(state: ClusterState) -> set[str]:
+    return {id_ for row in state.rows(Table.STACK_REVISION).values() for id_ in row.payloads}
 
 
 def _as_docker(users: list[str]) -> str:
@@ -96,7 +115,7 @@ def unneeded(state: ClusterState) -> Iterator[Secret | Config]:
     """Those that were removed, and that nothing has any more."""
     for cls in (Secret, Config):
         if removed := [row for row in state.rows(cls.table).values() if row.removed]:
-            needed = _needed(state, cls)
+            needed = _needed(state, cls) | _of_revisions(state)
             yield from (row for row in removed if row.id not in needed)
 
 
@@ -106,6 +125,7 @@ def named_again(state: ClusterState) -> Iterator[Secret | Config]:
         rows = state.rows(cls.table).values()
         if removed := [row for row in rows if row.removed]:
             named = {id_ for one in state.services.values() for id_ in _ids_in(one.spec.task, cls)}
+            named |= payloads_to_restore(state)
             taken = {row.name for row in rows if not row.removed}
             found = {row.name: row for row in removed if row.id in named and row.name not in taken}
             yield from found.values()
@@ -117,7 +137,7 @@ def check_references(state: ClusterState, spec: ServiceSpec, old: Service | None
     *old* is the service that gets it: what that still has, it may keep though it was removed.
     """
     for cls in (Secret, Config):
-        kept = _ids_of(old, cls) if old else set()
+        kept = payloads_to_restore(state) | (_ids_of(old, cls) if old else set())
         for position, reference in enumerate(_references(spec.task, cls)):
             row = state.find(cls.table, reference.id)
             if row is not None and (not row.removed or row.id in kept):

@@ -64,6 +64,8 @@ class Table(enum.StrEnum):
     USER = "user"
     INVITATION = "invitation"
     HISTORY = "history"
+    STACK_REVISION = "stack_revision"
+    FOLLOWED_STACK = "followed_stack"
     UPGRADE = "upgrade"
     FLEET = "fleet"
     FLEET_SITE = "fleet_site"
@@ -82,6 +84,8 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.ALERT: 25,
     Table.USER: 25,
     Table.INVITATION: 25,
+    Table.STACK_REVISION: 25,
+    Table.FOLLOWED_STACK: 25,
     Table.HISTORY: 25,
     Table.UPGRADE: 25,
     Table.FLEET: 25,
@@ -923,6 +927,71 @@ class HistoryEntry:
     spec: bytes = field(default=b"", repr=False)
 
 
+class DeployState(enum.StrEnum):
+    DEPLOYING = "deploying"
+    DEPLOYED = "deployed"
+    FAILED = "failed"
+    INTERRUPTED = "interrupted"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StackRevision:
+    """One deployment of a stack (manager/stacks.py). It stays on the managers."""
+
+    table: ClassVar[Table] = Table.STACK_REVISION
+
+    id: str  # STACK/NUMBER
+    stack: str
+    number: int = 0
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    state: DeployState = DeployState.DEPLOYING
+    message: str = ""  # why it has failed
+    by: str = ""  # this and the next two are the Caller's
+    via: str = ""
+    detail: str = ""
+    source: str = ""  # the ID of the commit, or of whatever else was deployed
+    is_followed: bool = False  # the leader's process deploys it, for a FollowedStack
+    is_found: bool = False  # it records changes that were made without a deployment
+    atomic: bool = False
+    #: The revision to which an atomic one returns, and that a rollback restores. 0 is a stack
+    #: without objects.
+    fallback: int = 0
+    restores: int | None = None
+    #: The rest is set when it is deployed. This is a manager.stackcontent.Content, compressed.
+    content: bytes = field(default=b"", repr=False)
+    images: tuple[str, ...] = ()
+    payloads: tuple[str, ...] = ()  # the ids of its secrets and configs, which are kept for it
+    changes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FollowedStack:
+    """A stack that the leader keeps as its source says (addons/gitops). Only managers have it."""
+
+    table: ClassVar[Table] = Table.FOLLOWED_STACK
+
+    id: str  # the stack's name
+    source: str  # its kind, such as "git"
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    settings: Mapping[str, str] = frozendict()
+    credentials: Mapping[str, str] = field(default=frozendict(), repr=False)
+    every: float = 0.0
+    timeout: float = 0.0  # seconds for a deployment's services to converge
+    window: str = ""  # such as 02:00-04:00
+    time_zone: str = ""  # of the window; "": the leader's
+    corrects_drift: bool = False
+    generation: int = 0  # differs whenever the above are set
+    applied: str = ""  # the source's ID of what is deployed
+    revision: int = 0  # and the revision that has it
+    rejected: tuple[str, ...] = ()  # IDs that are not tried again
+    error: str = ""  # why the last of those was rejected
+    images: tuple[str, ...] = ()  # fetched for a deployment that waits for its window
+
+
 class UpgradePhase(enum.StrEnum):
     UPGRADING = "upgrading"
     UPGRADED = "upgraded"
@@ -986,6 +1055,8 @@ Object: TypeAlias = (
     | User
     | Invitation
     | HistoryEntry
+    | StackRevision
+    | FollowedStack
     | Alert
     | Fleet
     | FleetSite

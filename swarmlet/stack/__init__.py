@@ -6,14 +6,19 @@ From a file to running services
        services as the API takes them, with Docker's labels (labels.py, origins.py, sidecars.py).
     3. survey.py reads the swarm's objects and the volumes of its nodes (volumes.py), and plan.py
        finds the changes.
-    4. apply.py has the leader check them all (checks.py), and then makes them.
+    4. apply.py has the leader check them all (checks.py), and then makes them. revisions.py records
+       that as a revision of the stack, and waiting.py waits until convergence.py is content.
+
+prefetch.py brings a stack's images to the nodes beforehand, and serialization.py writes a
+translated stack as JSON. bundle.py carries a revision to an offline site, and hostaccess.py finds
+what a stack from elsewhere should not ask for.
 
 compose/export.py and kubernetes/export.py go the other way, with a note for the settings that the
 format cannot express (exportnote.py).
 
 What always holds
-    - Nothing here prints or reads a file by itself: the caller passes functions for both. Only
-      steps 3 and 4 call the API.
+    - Nothing here prints or reads a file by itself: the caller passes functions for both. Steps
+      1 and 2 do not call the API.
     - Nothing is dropped silently. What cannot be kept is reported with its file, line and path, and
       with what to write in its place. All such findings come at once.
     - For a file that `docker stack deploy` takes, the services are the same as Docker's.

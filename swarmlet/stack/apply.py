@@ -37,7 +37,8 @@ from swarmlet.stack.plan import (
     named,
     service_update,
 )
-from swarmlet.stack.sidecars import all_containers, mounts, references
+from swarmlet.stack.revisions import Recording
+from swarmlet.stack.sidecars import all_containers, given_id, mounts, references
 from swarmlet.stack.survey import Note, has_content, look_around, plan_changes
 from swarmlet.util.records import dataclass
 
@@ -126,6 +127,7 @@ class Deployment:
         self._resolve_image = resolve_image
         self._built = {tagged(one) for build in stack.builds.values() for one in build["names"]}
         self._has_changed = False
+        self._recording = Recording(client, stack.name)
         self._warned: set[str] = set()
         #: The services whose tasks this deployment has created or updated.
         self._touched: set[str] = set()
@@ -151,11 +153,23 @@ class Deployment:
         if faults := self._check({}):
             raise DeployError("\n".join([*faults, "Nothing was deployed."]))
 
-    def run(self, *, is_last: bool = True) -> bool:
-        """Make the changes, and return whether there were any. Raises ClientError.
+    def run(self, *, is_last: bool = True, recording: Recording | None = None) -> bool:
+        """Make the changes as a revision, and return whether there were any. Raises ClientError.
 
         *is_last*: the caller deploys no other stack after this one.
         """
+        recording = self._recording = recording or self._recording
+        is_same = all(change.verb == KEEP for change in self._changes.values())
+        try:
+            recording.begin(will_change=not is_same or bool(self._new_images))
+            has_changed = self._make_changes(is_last=is_last)
+        except BaseException as exc:
+            recording.fail(exc)
+            raise
+        recording.succeed(self._stack.waits, has_changed=self._has_changed)
+        return has_changed
+
+    def _make_changes(self, *, is_last: bool) -> bool:
         self._warn(self._grants())
         for name, document in self._stack.networks.items():
             self._put("network", name, partial(self._create_network, name, document))
@@ -292,10 +306,12 @@ class Deployment:
 
     def _tell(self, change: Change) -> None:
         self._has_changed = True
+        self._recording.begin()  # a tag may have moved since the check
         self._hooks.changed(change)
 
     def _put(self, kind: str, name: str, make_change: Callable[[], None]) -> None:
         """If another deployment was faster, go on from what it has left."""
+        self._recording.check()
         for _ in range(TRIES_MAX - 1):
             try:
                 return make_change()
@@ -370,8 +386,8 @@ class Deployment:
         spec, client = copy.deepcopy(self._stack.services[name]), self._client
         change = self._changes["service", name]
         for kind, reference in references(spec):
-            found = client.get(f"/{kind.lower()}s/{reference[f'{kind}Name']}")
-            reference[f"{kind}ID"] = found["ID"]
+            path = f"/{kind.lower()}s/{reference[f'{kind}Name']}"
+            reference[f"{kind}ID"] = given_id(kind, reference) or client.get(path)["ID"]
         resolves, query, headers = self._resolution(spec)
         headers["Swarmlet-Request"] = secrets.token_hex(16)
         if change.verb == CREATE:
@@ -474,6 +490,7 @@ class Deployment:
                 waiter.wait_for_dependency(other)
 
     def _remove(self, change: Change) -> None:
+        self._recording.check()
         # What an update under way has replaced stays, so that there is a way back after its end.
         query = {"ifUnused": True} if change.kind in ("secret", "config") else {}
         try:

@@ -25,7 +25,7 @@ from swarmlet.model.validation import check_service
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.exportnote import comparable
 from swarmlet.stack.labels import FIRST_NAME, is_same_image
-from swarmlet.stack.sidecars import all_containers, references
+from swarmlet.stack.sidecars import all_containers, given_id, references
 from swarmlet.util.records import dataclass
 
 Document = dict[str, Any]
@@ -210,9 +210,10 @@ def _hidden(text: str, *, is_variable: bool) -> str:
 def _replaced_files(wanted: Document, current: Document, present: Present) -> Iterator[str]:
     """After a rollback a service may have a removed secret or config, whose name is another's."""
     ids = {(kind, one[f"{kind}Name"]): one[f"{kind}ID"] for kind, one in references(current)}
-    names = {(kind, one[f"{kind}Name"]) for kind, one in references(wanted)}
-    for kind, name in sorted(names & ids.keys()):
-        if ids[kind, name] != getattr(present, kind.lower()).get(name, {}).get("ID"):
+    given = {(kind, one[f"{kind}Name"]): given_id(kind, one) for kind, one in references(wanted)}
+    for kind, name in sorted(given.keys() & ids.keys()):
+        listed = getattr(present, kind.lower()).get(name, {}).get("ID")
+        if ids[kind, name] != (given[kind, name] or listed):
             yield f"{kind} {name}: one that was removed -> the one that has its name now"
 
 

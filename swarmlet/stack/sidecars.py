@@ -47,6 +47,12 @@ def references(spec: Document) -> Iterator[tuple[str, Document]]:
                 yield kind, reference
 
 
+def given_id(kind: str, reference: Mapping[str, Any]) -> str:
+    """A revision has the ids of its secrets and configs. A file has only their names."""
+    id_: str = reference.get(f"{kind}ID", "")
+    return "" if id_ == reference[f"{kind}Name"] else id_
+
+
 def mounts(spec: Mapping[str, Any], kind: str) -> Iterator[Document]:
     """The mounts of that *kind* ("bind", "volume") that the containers of a service have."""
     for container in all_containers(spec):

@@ -56,7 +56,7 @@ class Watcher:
     def __init__(self, client: Client, *, wants_all: bool = False, timeout: float = 0.0) -> None:
         """*wants_all*: a replica that waits for its node is a failure, once the others run.
 
-        *timeout*: seconds for all waits together, from the first one on; 0 is no limit.
+        *timeout*: seconds for all waits together, from the first one on; 0 sets no limit.
         """
         self._client = client
         self._wants_all = wants_all

@@ -255,6 +255,9 @@ class FakeSharing:
     async def bring(self, name: str, *, runs: bool = False) -> bool:
         return False
 
+    async def prefetch(self, image: str, login: str, tell: Callable[[str], None]) -> None:
+        pass
+
     async def gather(self, name: str) -> None:
         pass
 

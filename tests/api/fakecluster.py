@@ -12,7 +12,7 @@ from typing import Any
 from swarmlet.cluster.session import HostView
 from swarmlet.cluster.state import Applied, ClusterState, Draft, apply
 from swarmlet.identity import CertificateAuthority
-from swarmlet.manager import autolock, kinds, secrets, witnesses
+from swarmlet.manager import autolock, kinds, secrets, stacks, witnesses
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.bindings import abandon
 from swarmlet.manager.control import settle_gossip
@@ -84,6 +84,7 @@ class FakeCluster:
 
     def __init__(self) -> None:
         self.state = ClusterState()
+        self.stack_activity = stacks.Activity(NOW)
         self.observations: dict[TaskId, Observation] = {}
         self.explanations: dict[TaskId, str] = {}
         self.hosts: Mapping[NodeId, HostView] = {}

@@ -24,6 +24,7 @@ from swarmlet.model import (
     Config,
     Difference,
     FloatingIp,
+    FollowedStack,
     HistoryEntry,
     Invitation,
     JoinToken,
@@ -81,6 +82,10 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             return row.id, {"Receiver": _Hidden(row.url), "SilencedUntil": silences}
         case Upgrade():
             return "swarmlet", {"Version": row.release, "Phase": str(row.phase), "Hold": row.hold}
+        case FollowedStack():
+            hidden = {"Credentials": _Hidden(dict(row.credentials))} if row.credentials else {}
+            timing = {"Every": row.every, "Window": row.window, "CorrectDrift": row.corrects_drift}
+            return row.id, {**row.settings, **timing, **hidden}
         case FloatingIp():
             return row.id, {}
         case JoinToken() | Invitation():

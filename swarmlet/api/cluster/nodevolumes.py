@@ -196,7 +196,7 @@ def _rows(document: Any) -> dict[str, Fields]:
 # One volume of one node.
 
 
-def _on_node(handler: Handler, path: str) -> Handler:
+def on_node(handler: Handler, path: str) -> Handler:
     """Run *handler* on the node that the call names. That node serves it at *path*."""
 
     async def handle(call: Call) -> Answer:
@@ -245,16 +245,16 @@ _PATH = "/swarmlet/nodes/{node}/volumes/{name}"
 
 ROUTES = (
     Route("GET", "/swarmlet/nodes/volumes", list_all, Right.RELAY),
-    Route("GET", _PATH, _on_node(local.inspect_volume, _VOLUME), Right.RELAY),
-    Route("DELETE", _PATH, _on_node(local.remove_volume, _VOLUME), Right.RELAY),
-    Route("GET", f"{_PATH}/archive", _on_node(local.send_volume, _ARCHIVE), Right.RELAY),
-    Route("PUT", f"{_PATH}/archive", _on_node(local.receive_volume, _ARCHIVE), Right.RELAY),
-    Route("GET", f"{_PATH}/contents", _on_node(local.describe_contents, _CONTENTS), Right.RELAY),
-    Route("POST", f"{_PATH}/adopt", _on_node(local.adopt_copy, _ADOPT), Right.RELAY),
+    Route("GET", _PATH, on_node(local.inspect_volume, _VOLUME), Right.RELAY),
+    Route("DELETE", _PATH, on_node(local.remove_volume, _VOLUME), Right.RELAY),
+    Route("GET", f"{_PATH}/archive", on_node(local.send_volume, _ARCHIVE), Right.RELAY),
+    Route("PUT", f"{_PATH}/archive", on_node(local.receive_volume, _ARCHIVE), Right.RELAY),
+    Route("GET", f"{_PATH}/contents", on_node(local.describe_contents, _CONTENTS), Right.RELAY),
+    Route("POST", f"{_PATH}/adopt", on_node(local.adopt_copy, _ADOPT), Right.RELAY),
     Route(
         "POST",
         "/swarmlet/nodes/{node}/volumes",
-        _on_node(local.create_volume, "/volumes/create"),
+        on_node(local.create_volume, "/volumes/create"),
         Right.RELAY,
     ),
 )

@@ -325,6 +325,25 @@ def write_asked(network: Network) -> dict[str, Any]:
     return options | ({ASKED: {"Config": configs}} if configs else {})
 
 
+def write_network_spec(spec: NetworkSpec) -> dict[str, Any]:
+    """The request that creates a network with *spec*."""
+    subnets = [one for one in (*spec.subnets, *spec.subnets_ipv6) if one.subnet]
+    return {
+        "Name": spec.name,
+        "Driver": spec.driver,
+        "EnableIPv4": spec.has_ipv4,
+        "EnableIPv6": spec.ipv6,
+        "IPAM": {
+            "Options": dict(spec.ipam_options),
+            "Config": _write_subnets(subnets, spec.reserved),
+        },
+        "Internal": spec.internal,
+        "Attachable": spec.attachable,
+        "Options": dict(spec.options),
+        "Labels": dict(spec.labels),
+    } | ({"ConfigFrom": {"Network": spec.config_from}} if spec.config_from else {})
+
+
 def addresses_on(network: Network, holder: Endpoint | VirtualAddress) -> list[str]:
     """The address of *holder*, and the IPv6 one beside it, each with the length of its prefix."""
     if not (address := holder.address):

@@ -85,6 +85,7 @@ _FOR_VIEWERS: Final = """
     /swarmlet/nodes/{node}/volumes/{name}
     /swarmlet/replicated-volumes /swarmlet/replicated-volumes/{name}
     /swarmlet/floating-ips /swarmlet/floating-ips/{address}
+    /swarmlet/stacks /swarmlet/stacks/{name} /swarmlet/stacks/{name}/revisions/{number}
     /swarmlet/routes /swarmlet/proxies/{name} /swarmlet/certificates /swarmlet/ingress/ca
     /swarmlet/upgrade
     /swarmlet/registry /swarmlet/registry/{name...} /swarmlet/alerts /swarmlet/alerts/{name}
@@ -94,6 +95,7 @@ ROLES: Final[Mapping[str, UserRole]] = frozendict(
     {
         **{f"GET {pattern}": UserRole.VIEWER for pattern in _FOR_VIEWERS.split()},
         "POST /services/{id}/update": UserRole.OPERATOR,
+        "POST /swarmlet/stacks/{name}/rollback": UserRole.OPERATOR,
         "POST /nodes/{id}/update": UserRole.OPERATOR,
         "POST /containers/{id}/restart": UserRole.OPERATOR,
         "POST /swarmlet/alerts/{name}/silence": UserRole.OPERATOR,

@@ -3,6 +3,7 @@
     site.py         the input and the output: what is known of the site, and a condition  (pure)
     conditions.py   assess(site), the one function that decides, and most of its rules    (pure)
     workloads.py    its rules for services and jobs                                       (pure)
+    stacks.py       its rules for the deployments of stacks                               (pure)
     metrics.py      the conditions and other figures in Prometheus' format                (pure)
     routes.py       collects what is known, and serves the result
     alerts.py       the API of alerts, which daemon/alerting.py sends

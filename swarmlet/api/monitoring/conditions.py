@@ -13,6 +13,7 @@ from swarmlet.api.cluster.replicatedvolumes import describe_all
 from swarmlet.api.convert.node import node_faults, node_name, node_state, write_manager, write_node
 from swarmlet.api.convert.quorum import quorum_risk, spare_managers
 from swarmlet.api.monitoring.site import Condition, Severity, Site, duration
+from swarmlet.api.monitoring.stacks import stack_conditions
 from swarmlet.api.monitoring.workloads import workload_conditions
 from swarmlet.manager import certificates, encryption
 from swarmlet.manager.rootrotation import is_rotating
@@ -34,7 +35,8 @@ KINDS = """
     no-leader no-swarm node-address node-clock node-disk node-down node-encryption node-error
     node-ingress node-memory node-shutdown node-tasks node-version port-taken proxy-down
     quorum-at-risk service-crash-loop service-replicas service-update service-waiting
-    upgrade upgrade-halted volume-degraded volume-full volume-unavailable
+    upgrade upgrade-halted stack-deploying stack-drift stack-follow
+    stack-followed stack-unfinished volume-degraded volume-full volume-unavailable
 """.split()  # noqa: SIM905 (a list would take a line for each)
 _NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.
@@ -66,6 +68,7 @@ def assess(site: Site) -> list[Condition]:
         found += _quorum(site, view)
         found += _volumes(view)
         found += sorted(workload_conditions(view, is_masked=site.is_masked), key=lambda c: c.id)
+        found += () if site.is_masked else stack_conditions(site, view)
         found += _proxies(site)
         found += _certificates(view)
         found += () if site.is_masked else _backups(site, view)

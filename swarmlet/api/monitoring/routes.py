@@ -89,6 +89,7 @@ async def site_of_leader(call: Call) -> Site:
         is_masked=call.masked,
         peers=raft_peers(call),
         proxies=proxies,
+        stack_activity=call.control.stack_activity,
     )
 
 

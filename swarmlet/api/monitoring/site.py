@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from swarmlet.api.backend import AlertFailure, FloatingIpState, LocalStatus, Member
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.docker.units import human_age
+from swarmlet.manager.stacks import Activity
 from swarmlet.manager.view import View
 from swarmlet.util.records import dataclass
 
@@ -46,6 +47,7 @@ class Site:
     floating_ips: Sequence[FloatingIpState] = ()
     #: For the ingress and the function gateway, their states on the nodes (cluster/proxies.py).
     proxies: Mapping[str, Sequence[Mapping[str, str]]] = frozendict()
+    stack_activity: Activity | None = None  # only the leader has it
     alert_failures: Mapping[str, AlertFailure] = frozendict()
 
 

@@ -125,6 +125,7 @@ PROGRAMS = {
         "overlay networks, if the kernel has no WireGuard to encrypt them",
         "apt-get install wireguard-go",
     ),
+    "git": ("`stack follow`, on managers", "apt-get install git openssh-client"),
     "restic": ("scheduled backups, on managers", "apt-get install restic"),
 }
 GIB = 1 << 30

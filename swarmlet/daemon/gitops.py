@@ -1,0 +1,113 @@
+"""Runs the process that follows sources and rolls stacks back (addons/gitops), on the leader.
+
+It gets one line of JSON on its standard input whenever its work changes, so credentials are in no
+argument and in no answer of the API. It ends by itself after a line without any stack.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import signal
+import sys
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from subprocess import PIPE
+from typing import Any
+
+import trio
+
+from swarmlet.cluster.store import Store
+from swarmlet.manager import stacks
+from swarmlet.manager.control import Control
+from swarmlet.model import DeployState, Table
+from swarmlet.util.waiting import Stopped, run_until
+
+logger = logging.getLogger(__name__)
+
+#: Seconds between two looks while a deployment is unfinished: its lease ends without a write.
+LOOK_SECONDS = 1.0
+#: Seconds until a process that has failed is started again.
+RESTART_SECONDS = 5.0
+TABLES = Table.STACK_REVISION, Table.FOLLOWED_STACK
+
+
+class GitOps:
+    """Of one term of leadership. *folder* is for the process's temporary files."""
+
+    def __init__(self, store: Store, control: Control, socket: Path, folder: Path) -> None:
+        self._store = store
+        self._control = control
+        self._arguments = str(socket), str(folder)
+
+    async def run(self) -> None:
+        while True:
+            await self._next_work({})
+            if code := await self._run_process():
+                logger.warning("the process for stacks has failed code=%d", code)
+                self._report(f"the leader's process has ended with code {code}; see its log")
+                await trio.sleep(RESTART_SECONDS)
+
+    async def _run_process(self) -> int:
+        command = [sys.executable, "-Pm", "swarmlet.addons.gitops", *self._arguments]
+        process = await trio.lowlevel.open_process(command, stdin=PIPE, start_new_session=True)
+        assert process.stdin is not None
+        try:
+            with suppress(Stopped, trio.BrokenResourceError):
+                await run_until(partial(self._send_work, process.stdin), process.wait)
+            return await process.wait()
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            with trio.CancelScope(shield=True):
+                await process.stdin.aclose()
+                await process.wait()
+
+    async def _send_work(self, pipe: trio.abc.SendStream) -> None:
+        work = None
+        while True:
+            work = await self._next_work(work)
+            await pipe.send_all(json.dumps(work).encode() + b"\n")
+
+    async def _next_work(self, before: dict[str, Any] | None) -> dict[str, Any]:
+        """Return the work once it differs from *before*."""
+        while True:
+            state = self._store.state
+            if (work := self._work()) != before:
+                return work
+            revisions = state.rows(Table.STACK_REVISION).values()
+            is_unfinished = any(
+                one.atomic and one.state is DeployState.DEPLOYING for one in revisions
+            )
+            with trio.move_on_after(LOOK_SECONDS if is_unfinished else float("inf")):
+                while all(self._store.state.tables.get(t) is state.tables.get(t) for t in TABLES):
+                    await self._store.wait_beyond(self._store.state.index)
+
+    def _work(self) -> dict[str, Any]:
+        state, activity, now = (
+            self._store.state,
+            self._control.stack_activity,
+            self._control.view.now,
+        )
+        revisions, work = stacks.by_stack(state), {}
+        for name in stacks.with_work(state, activity, now):
+            row, newest = stacks.followed(state, name), revisions.get(name, [])[-1:]
+            work[name] = {
+                # Only so that the process looks at once when this changes.
+                "Newest": [(one.number, activity.state_of(one, now)) for one in newest],
+                "Follow": row
+                and {
+                    "Generation": row.generation,
+                    "Source": row.source,
+                    "Settings": dict(row.settings),
+                    "Credentials": dict(row.credentials),
+                },
+            }
+        return work
+
+    def _report(self, error: str) -> None:
+        report = stacks.Report(self._control.view.now, error=error)
+        for name in self._store.state.rows(Table.FOLLOWED_STACK):
+            self._control.stack_activity.reports[name] = report

@@ -1,0 +1,360 @@
+"""The rules for the revisions of stacks, and for followed stacks. Pure.
+
+Whoever deploys a stack calls begin() before the first change and finish() after the last. In
+between it sends heartbeats, which only the leader's memory keeps (Activity). A revision that is
+`deploying` without them was interrupted, so a deployer that is killed need not say so itself.
+
+A rollback is a revision that names the one that it restores. The leader's process carries it out
+(addons/gitops), so the user who asks for it needs no right to see or change the specs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from swarmlet.cluster.state import ClusterState, Draft
+from swarmlet.manager.errors import BadRequest, Conflicting, NotFound
+from swarmlet.manager.stackcontent import Content, changes, decode, drift, encode, snapshot
+from swarmlet.model import NAMESPACE, DeployState, FollowedStack, StackRevision, Table
+from swarmlet.model.stacks import FOLLOWED_MAX, LEASE_SECONDS, short_id
+from swarmlet.util.records import dataclass
+
+DEPLOYING, DEPLOYED, FAILED, INTERRUPTED = DeployState
+#: Revisions of one stack, and how many of the deployed ones keep their images.
+REVISIONS_MAX: Final = 10
+WITH_IMAGES_MAX: Final = 3
+#: The compressed content of one revision. The bytes of all of them, with the secrets and configs
+#: that only they still need.
+CONTENT_BYTES_MAX: Final = 256 << 10
+BYTES_MAX: Final = 4 << 20
+#: About what a revision takes besides its content and its message.
+REVISION_BYTES: Final = 1024
+#: Revisions that one change deletes to make room.
+EVICTED_MAX: Final = 100
+CHANGES_MAX: Final = 20
+MESSAGE_MAX: Final = 2000
+REJECTED_MAX: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """What the leader's process has last found of a followed stack's source."""
+
+    at: float
+    wanted: str = ""
+    waiting: str = ""  # why that is not deployed yet
+    error: str = ""
+
+
+class Activity:
+    """What one leader has heard from deployers and from its process. None of it is stored."""
+
+    def __init__(self, now: float) -> None:
+        self._began = now  # the deployers have yet to find this leader
+        self._heartbeats: dict[str, float] = {}
+        self.reports: dict[str, Report] = {}
+
+    def hear(self, revision: str, now: float) -> None:
+        recent = {id_: at for id_, at in self._heartbeats.items() if now - at < LEASE_SECONDS}
+        self._heartbeats = recent | {revision: now}
+
+    def state_of(self, row: StackRevision, now: float) -> DeployState:
+        heard = max(self._began, row.created_at, self._heartbeats.get(row.id, 0.0))
+        return INTERRUPTED if row.state is DEPLOYING and now - heard >= LEASE_SECONDS else row.state
+
+
+def by_stack(state: ClusterState) -> dict[str, list[StackRevision]]:
+    """The revisions of each stack, the oldest first."""
+    found: dict[str, list[StackRevision]] = {}
+    for row in sorted(state.rows(Table.STACK_REVISION).values(), key=lambda row: row.number):
+        found.setdefault(row.stack, []).append(row)
+    return found
+
+
+def revision_id(stack: str, number: int) -> str:
+    return f"{stack}/{number}"
+
+
+def find(state: ClusterState, stack: str, number: int) -> StackRevision:
+    """Raises NotFound."""
+    row: StackRevision | None = state.find(Table.STACK_REVISION, revision_id(stack, number))
+    if row is None:
+        raise NotFound("revision", f"{number} of stack {stack}")
+    return row
+
+
+def followed(state: ClusterState, stack: str) -> FollowedStack | None:
+    row: FollowedStack | None = state.find(Table.FOLLOWED_STACK, stack)
+    return row
+
+
+def _last_deployed(rows: Sequence[StackRevision]) -> StackRevision | None:
+    return next((row for row in reversed(rows) if row.state is DEPLOYED), None)
+
+
+def _content_of(row: StackRevision | None) -> Content:
+    return decode(row.content) if row and row.content else Content()
+
+
+# Deployments.
+
+
+def begin(draft: Draft, activity: Activity, asked: StackRevision) -> StackRevision:
+    """Add *asked* as the next revision of its stack, and return it. Raises ControlError.
+
+    If the stack was changed in another way since its last deployment, what it is now becomes a
+    revision first. Otherwise a rollback would undo those changes, too.
+    """
+    rows, now = by_stack(draft.state).get(asked.stack, []), asked.created_at
+    newest, good = rows[-1] if rows else None, _last_deployed(rows)
+    if newest and activity.state_of(newest, now) is DEPLOYING and _excludes(newest, asked):
+        raise Conflicting(
+            f"revision {newest.number} of stack {asked.stack} is being deployed by {newest.by}; "
+            f"wait until `swarmlet stack history {asked.stack}` shows its end"
+        )
+    for row in rows:
+        if row.state is DEPLOYING and activity.state_of(row, now) is INTERRUPTED:
+            draft.put(replace(row, state=INTERRUPTED))
+    # Without any deployed revision, an atomic deployment returns to whatever it has found.
+    if newest is None or newest is good or (asked.atomic and not good and not newest.atomic):
+        content = snapshot(draft.state, asked.stack)
+        if drift(before := _content_of(good), content) and (good is None or good.content):
+            found = StackRevision(id="", stack=asked.stack, created_at=now, is_found=True)
+            content = replace(content, waits=before.waits)
+            good = _append(draft, rows, _deployed(found, before, content, now))
+    if asked.atomic and good and not good.content:
+        raise BadRequest(
+            f"stack {asked.stack} is too large to be kept, so it cannot be rolled back"
+        )
+    row = _append(draft, rows, replace(asked, fallback=good.number if good else 0))
+    _evict(draft, asked.stack)
+    return row
+
+
+def _excludes(running: StackRevision, asked: StackRevision) -> bool:
+    """Plain deployments may overlap, as with Docker. A rollback would undo the other's changes."""
+    return any(row.atomic or row.restores is not None for row in (running, asked))
+
+
+def _append(draft: Draft, rows: list[StackRevision], row: StackRevision) -> StackRevision:
+    number = rows[-1].number + 1 if rows else 1
+    row = replace(row, id=revision_id(row.stack, number), number=number, updated_at=row.created_at)
+    draft.put(row)
+    rows.append(row)
+    return row
+
+
+def _deployed(row: StackRevision, before: Content, content: Content, now: float) -> StackRevision:
+    lines, data = changes(before, content), encode(content)
+    if len(lines) > CHANGES_MAX:
+        lines[CHANGES_MAX:] = [f"and {len(lines) - CHANGES_MAX} more"]
+    row = replace(row, state=DEPLOYED, updated_at=now, changes=tuple(lines))
+    if len(data) > CONTENT_BYTES_MAX:
+        return replace(row, message="the stack is too large to be kept")
+    return replace(row, content=data, images=content.images(), payloads=content.payloads())
+
+
+def unfinished(state: ClusterState, stack: str, number: int) -> StackRevision:
+    """The revision that a deployer still works on. Raises NotFound, Conflicting."""
+    row = find(state, stack, number)
+    if row.state is not DEPLOYING:
+        raise Conflicting(
+            f"revision {number} of stack {stack} has ended as {row.state}; see `swarmlet stack "
+            f"history {stack}`"
+        )
+    return row
+
+
+def succeed(
+    draft: Draft,
+    row: StackRevision,
+    waits: Mapping[str, Mapping[str, str]],
+    now: float,
+    *,
+    has_changed: bool,
+) -> int:
+    """Finish *row* with what the stack is now. Return the number of the revision that has that."""
+    earlier = [one for one in by_stack(draft.state)[row.stack] if one.number < row.number]
+    good, content = _last_deployed(earlier), snapshot(draft.state, row.stack)
+    before = _content_of(good)
+    is_same = not has_changed and row.restores is None and not drift(before, content)
+    if good and good is earlier[-1] and is_same:
+        draft.delete(row)
+        number = good.number
+    else:
+        # Manifests may deploy only a part of their namespace.
+        both = {**before.waits, **waits}
+        kept = {
+            name: {other: how for other, how in both[name].items() if other in content.services}
+            for name in content.services.keys() & both.keys()
+        }
+        draft.put(_deployed(row, before, replace(content, waits=kept), now))
+        number = row.number
+    if (follow := followed(draft.state, row.stack)) and row.is_followed:
+        draft.put(replace(follow, applied=row.source, revision=number, error="", images=()))
+    elif follow and row.restores and row.restores == follow.revision:
+        draft.put(replace(follow, revision=number))
+    _evict(draft, row.stack)
+    return number
+
+
+def fail(draft: Draft, row: StackRevision, state: DeployState, message: str, now: float) -> int:
+    """Finish *row*, and return the number of the revision that rolls it back; 0 if none does."""
+    message = message[:MESSAGE_MAX]
+    draft.put(replace(row, state=state, message=message, updated_at=now))
+    if (follow := followed(draft.state, row.stack)) and row.is_followed and state is FAILED:
+        error = f"{short_id(row.source)} has failed: {message}"
+        draft.put(replace(_rejecting(follow, row.source), error=error, images=()))
+    rows = by_stack(draft.state)[row.stack]
+    if not row.atomic or row.number != rows[-1].number:
+        return 0
+    target = next((one for one in rows if one.number == row.fallback), None)
+    rollback = replace(
+        row, created_at=now, atomic=False, is_followed=False, fallback=0, restores=row.fallback
+    )
+    return _append(draft, rows, replace(rollback, source=target.source if target else "")).number
+
+
+def roll_back(draft: Draft, activity: Activity, asked: StackRevision, number: int) -> StackRevision:
+    """Begin *asked* as a rollback to revision *number*. Raises ControlError.
+
+    With 0 that is the last deployed revision before the newest one.
+    """
+    stack = asked.stack
+    rows = by_stack(draft.state).get(stack, [])
+    kept = {row.number: row for row in rows if row.content and row.images}
+    if not number:
+        number = max((one for one in kept if one != rows[-1].number), default=0)
+    if (target := kept.get(number)) is None:
+        which = f"revision {number}" if number else "an earlier revision"
+        others = f"those that can be restored are {', '.join(map(str, kept))}; " if kept else ""
+        raise BadRequest(
+            f"stack {stack} cannot return to {which}: {others * bool(number)}see `swarmlet stack "
+            f"history {stack}`"
+        )
+    row = begin(draft, activity, replace(asked, restores=number, source=target.source))
+    if (follow := followed(draft.state, stack)) and follow.revision != number:
+        if follow.applied and follow.applied != target.source:  # or it would be deployed again
+            error = f"{short_id(follow.applied)} was rolled back by {asked.by}"
+            follow = replace(_rejecting(follow, follow.applied), error=error)
+        draft.put(replace(follow, applied=target.source, revision=number))
+    return row
+
+
+def _rejecting(follow: FollowedStack, source: str) -> FollowedStack:
+    return replace(follow, rejected=(*follow.rejected, source)[-REJECTED_MAX:])
+
+
+# What is kept.
+
+
+def _evict(draft: Draft, stack: str) -> None:
+    """Delete the oldest revisions beyond the limits, but none that a stack may return to."""
+    ids = {*draft.state.rows(Table.STACK_REVISION)}
+    ids |= {id_ for table, id_ in draft.written if table is Table.STACK_REVISION}
+    rows: list[StackRevision] = [
+        row for id_ in ids if (row := draft.find(Table.STACK_REVISION, id_))
+    ]
+    rows.sort(key=lambda row: (row.created_at, row.number))
+    needed = _needed(draft, rows)
+    surplus = sum(row.stack == stack for row in rows) - REVISIONS_MAX
+    size, deleted = _size(draft.state, rows), 0
+    for row in [row for row in rows if row.id not in needed]:
+        if deleted < EVICTED_MAX and (size > BYTES_MAX or (row.stack == stack and surplus > 0)):
+            draft.delete(row)
+            rows.remove(row)
+            surplus, deleted = surplus - (row.stack == stack), deleted + 1
+            size = _size(draft.state, rows)
+
+
+def _needed(draft: Draft, rows: Iterable[StackRevision]) -> set[str]:
+    ordered = sorted(rows, key=lambda row: row.number)
+    newest = {row.stack: row for row in ordered}
+    good = {row.stack: row.id for row in ordered if row.state is DEPLOYED}
+    needed = {*good.values()}
+    for stack, row in newest.items():
+        follow = draft.find(Table.FOLLOWED_STACK, stack)
+        numbers = row.number, row.restores or 0, follow.revision if follow else 0
+        needed |= {revision_id(stack, number) for number in numbers}
+    return needed
+
+
+def _size(state: ClusterState, rows: Sequence[StackRevision]) -> int:
+    ids = {id_ for row in rows for id_ in row.payloads}
+    payloads = (state.find(Table.SECRET, id_) or state.find(Table.CONFIG, id_) for id_ in ids)
+    removed = sum(len(one.data) for one in payloads if one is not None and one.removed)
+    return removed + sum(REVISION_BYTES + len(row.content) + len(row.message) for row in rows)
+
+
+def with_images(state: ClusterState) -> Iterator[StackRevision]:
+    """The revisions whose images no node removes as unused."""
+    for stack, rows in by_stack(state).items():
+        follow = followed(state, stack)
+        recent = [row.number for row in rows if row.images][-WITH_IMAGES_MAX:]
+        numbers = {*recent, follow.revision if follow else 0}
+        yield from (row for row in rows if row.number in numbers)
+
+
+def kept_images(state: ClusterState) -> Iterator[str]:
+    for revision in with_images(state):
+        yield from revision.images
+    for follow in state.rows(Table.FOLLOWED_STACK).values():
+        yield from follow.images
+
+
+def payloads_to_restore(state: ClusterState) -> set[str]:
+    """The ids of the secrets and configs that the rollbacks under way bring back."""
+    rows = state.rows(Table.STACK_REVISION)
+    running = (row for row in rows.values() if row.state is DEPLOYING and row.restores)
+    targets = (rows.get(revision_id(row.stack, row.restores)) for row in running)
+    return {id_ for target in targets if target for id_ in target.payloads}
+
+
+def of_removed_stacks(state: ClusterState) -> list[StackRevision]:
+    """The revisions of stacks that Docker's client has removed: it does not know of them."""
+    if not (stacks := by_stack(state)):
+        return []
+    specs = (
+        row.spec for table in (Table.SERVICE, Table.NETWORK) for row in state.rows(table).values()
+    )
+    there = {*(spec.labels.get(NAMESPACE) for spec in specs), *state.rows(Table.FOLLOWED_STACK)}
+    gone = (rows for stack, rows in stacks.items() if stack not in there and rows[-1].images)
+    return [row for rows in gone for row in rows]
+
+
+# Followed stacks.
+
+
+def follow(draft: Draft, asked: FollowedStack) -> None:
+    """Store new settings. The stack then gets what its source says, even if that has failed."""
+    current = followed(draft.state, asked.id)
+    if current is None and len(draft.state.rows(Table.FOLLOWED_STACK)) >= FOLLOWED_MAX:
+        raise Conflicting(f"a swarm follows at most {FOLLOWED_MAX} stacks; unfollow one first")
+    draft.put(replace(asked, generation=draft.state.index))
+
+
+def error_of(row: FollowedStack, report: Report | None) -> str:
+    """A rejected ID is an error for as long as the source may still want it."""
+    if report is None:
+        return row.error
+    return report.error or (row.error if not report.wanted or report.wanted != row.applied else "")
+
+
+def drift_of(state: ClusterState, row: FollowedStack) -> list[str]:
+    """How the stack differs from the revision that its source has deployed."""
+    revision = state.find(Table.STACK_REVISION, revision_id(row.id, row.revision))
+    if revision is None or not revision.content:
+        return []
+    return drift(decode(revision.content), snapshot(state, row.id))
+
+
+def with_work(state: ClusterState, activity: Activity, now: float) -> set[str]:
+    """The stacks for which the leader's process is needed."""
+    newest = (rows[-1] for rows in by_stack(state).values() if rows[-1].state is DEPLOYING)
+    return {*state.rows(Table.FOLLOWED_STACK)} | {
+        row.stack
+        for row in newest
+        if row.restores is not None or (row.atomic and activity.state_of(row, now) is INTERRUPTED)
+    }

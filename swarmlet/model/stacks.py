@@ -1,0 +1,70 @@
+"""The limits of a stack's revisions, and the settings of a followed stack. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from typing import Final
+lazy from zoneinfo import ZoneInfo
+
+from swarmlet.fields.errors import SpecError
+from swarmlet.model.gitsource import check_git
+
+#: Seconds between two heartbeats of a deployment, and without one until it counts as interrupted.
+HEARTBEAT_SECONDS: Final = 3.0
+LEASE_SECONDS: Final = 20.0
+#: The default time for a deployment's services to converge before it is rolled back.
+TIMEOUT_SECONDS: Final = 600.0
+FOLLOWED_MAX: Final = 32
+SETTINGS_BYTES_MAX: Final = 128 << 10
+#: For each kind of source, what checks its settings and its credentials.
+SOURCES: Mapping[str, Callable[[Mapping[str, str], Mapping[str, str]], None]] = frozendict(
+    git=check_git
+)
+EVERY_MIN, EVERY_MAX = 1.0, 86400.0
+_WINDOW: Final = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])-([01]?[0-9]|2[0-4]):([0-5][0-9])")
+
+
+def short_id(source: str) -> str:
+    """A commit's ID as people quote it. Any other ID stays whole."""
+    return source[:12] if re.fullmatch("[0-9a-f]{40,64}", source) else source
+
+
+def parse_window(text: str) -> tuple[int, int]:
+    """Return the minutes of the day at which `02:00-04:00` begins and ends. Raises SpecError."""
+    if found := _WINDOW.fullmatch(text):
+        start, end = int(found[1]) * 60 + int(found[2]), int(found[3]) * 60 + int(found[4])
+        if start != end and end <= 24 * 60:
+            return start, end
+    raise SpecError("Window", f"{text[:40]!r} is not two times of day, such as 02:00-04:00")
+
+
+def parse_zone(name: str) -> ZoneInfo | None:
+    """None is the zone of this host. Raises SpecError."""
+    try:
+        return ZoneInfo(name) if name else None
+    except KeyError, ValueError, OSError:
+        raise SpecError("TimeZone", f"{name[:60]!r} is not a zone such as Europe/Berlin") from None
+
+
+def is_in_window(window: str, zone: str, now: float) -> bool:
+    """A window may span midnight. Without one, any time is allowed."""
+    if not window:
+        return True
+    start, end = parse_window(window)
+    local = datetime.fromtimestamp(now, UTC).astimezone(parse_zone(zone))
+    minute = local.hour * 60 + local.minute
+    return start <= minute < end if start < end else not end <= minute < start
+
+
+def check_source(kind: str, settings: Mapping[str, str], credentials: Mapping[str, str]) -> None:
+    """Raises SpecError, which never quotes a credential."""
+    texts = (*settings, *settings.values(), *credentials, *credentials.values())
+    if sum(len(text.encode()) for text in texts) > SETTINGS_BYTES_MAX:
+        raise SpecError(
+            "Credentials", f"have more than {SETTINGS_BYTES_MAX >> 10} KB with the settings"
+        )
+    if kind not in SOURCES:
+        raise SpecError("Source", f"{kind[:40]!r} is not a kind of source that this swarm knows")
+    SOURCES[kind](settings, credentials)
