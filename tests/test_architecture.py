@@ -45,7 +45,7 @@ MAY_IMPORT = {
     "http": "model docker",
     "client": "http",
     "api": "upgrade http manager agent engine network build images runtime cluster model "
-    "transport grpc docker",
+    "transport grpc docker identity.fleetca",
     "stack": "api.convert addons.ingress client model docker",
     "addons": "runtime.syscalls runtime.mounttable stack client http images model grpc docker",
     "upgrade": "model client runtime",

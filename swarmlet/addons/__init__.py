@@ -5,6 +5,7 @@ functions/    a gateway with the API of OpenFaaS
 proxy/        the reverse proxy under those two
 acme/         the client that orders the ingress's certificates
 dashboard/    the web interface, and the API for users on the network
+fleet/        the link between the hub of a fleet and its sites
 cri/          the Container Runtime Interface, for a kubelet
 scan/         the packages in an image, and their known vulnerabilities
 gitops/       keeps stacks as a git repository says, and rolls stacks back

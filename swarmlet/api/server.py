@@ -10,6 +10,7 @@ from swarmlet.api.http.router import Router
 from swarmlet.http.listeners import client_context, serve_tcp, serve_unix
 from swarmlet.http.serving import serve_stream
 lazy from swarmlet.api.cluster import membership, routes, upgrade
+lazy from swarmlet.api.fleet import routes as fleet
 lazy from swarmlet.api.monitoring import alerts
 lazy from swarmlet.api.monitoring import routes as monitoring
 lazy from swarmlet.api.users import routes as users
@@ -74,6 +75,10 @@ def routes_of_upgrades() -> tuple[Route, ...]:
     return upgrade.ROUTES
 
 
+def routes_of_fleets() -> tuple[Route, ...]:
+    return fleet.ROUTES
+
+
 #: What further calls need, in the order in which it is loaded until one has its route.
 LATE_ROUTES = (
     routes_into_swarm,
@@ -83,4 +88,5 @@ LATE_ROUTES = (
     routes_of_users,
     routes_of_alerts,
     routes_of_upgrades,
+    routes_of_fleets,
 )

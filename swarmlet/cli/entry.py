@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 
     from swarmlet.cli.declare import Argument, Command, Option
 
+#: The flags before a command, each with the place of its value among the arguments of App.
+TARGET_FLAGS = {"-H": 0, "--host": 0, "-c": 1, "--context": 1, "--site": 2}
+
 
 def main() -> None:
     """Run the command line and exit."""
@@ -77,15 +80,18 @@ def _read_help(words: list[str]) -> str | None:
     return helping.command_help(f"swarmlet {name}", command) if is_help else None
 
 
-def _read_target(words: list[str]) -> tuple[tuple[str, str], list[str]]:
-    """Return the values of --host and --context, and the other words."""
-    if len(words) > 2 and words[0] in ("-H", "--host"):
-        return (words[1], ""), words[2:]
-    if len(words) > 1 and words[0].startswith("--host="):  # as Docker 28.5 calls us by ssh
-        return (words[0].removeprefix("--host="), ""), words[1:]
-    if len(words) > 2 and words[0] in ("-c", "--context"):
-        return ("", words[1]), words[2:]
-    return ("", ""), words
+def _read_target(words: list[str]) -> tuple[list[str], list[str]]:
+    """Return the values of --host, --context and --site, and the other words."""
+    values = ["", "", ""]
+    while words:
+        flag, equals, value = words[0].partition("=")  # as Docker 28.5 calls us by ssh
+        taken = 1 if equals else 2
+        if flag not in TARGET_FLAGS or len(words) <= taken or (flag == "--site" and not words[1]):
+            break
+        if equals and not (value and flag.startswith("--")):
+            break
+        values[TARGET_FLAGS[flag]], words = value or words[1], words[taken:]
+    return values, words
 
 
 def _call(app: App, command: Command, values: dict[str, Any], name: str) -> int:

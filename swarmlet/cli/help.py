@@ -34,6 +34,7 @@ ROOT_OPTIONS = (
         f" $SWARMLET_HOST, the current context, or {DEFAULT_HOST}).",
     ),
     Option("-c", "--context", metavar="NAME", help="The daemon of this context."),
+    Option("--site", metavar="NAME", help="This site of the fleet whose hub that daemon is."),
     Option("-v", "--version", is_flag=True, help="Show the version."),
 )
 PURPOSE = """A container swarm for the edge: one daemon a host, no Docker, no etcd, no kubelet.

@@ -89,6 +89,7 @@ def who(by: Mapping[str, str]) -> str:
         "token": f"{name} (token {detail})",
         "socket": f"{name} (on {detail})",
         "tcp": f"{name} (TCP to {detail})",
+        "fleet": f"{name} (at the hub)",
         "anonymous": "(invited)",
     }
     return forms.get(by["Via"], name)

@@ -277,10 +277,13 @@ def click_group(name: str) -> Group:
 @click.group(cls=Group, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("-H", "--host", default="")
 @click.option("-c", "--context", default="")
+@click.option("--site")
 @click.version_option(VERSION, "-v", "--version", message="swarmlet %(version)s")
 @click.pass_context
-def cli(ctx: click.Context, host: str, context: str) -> None:
-    ctx.obj = App(host, context)
+def cli(ctx: click.Context, host: str, context: str, site: str | None) -> None:
+    if site == "":  # as from a variable that is not set: the command must not reach the hub itself
+        ctx.fail("--site needs the name of a site")
+    ctx.obj = App(host, context, site or "")
     ctx.call_on_close(ctx.obj.close)
 
 

@@ -25,7 +25,7 @@ The map
                     floatingips proxies proxyfeed proxytable dashboard
     a manager       manager raftlog rafttransport logkeys imagepinning autoscaling backuptimer
                     gitops
-                    certifier alerting
+                    certifier alerting fleet
     disasters       backup recovery splitbrain
 
 What always holds

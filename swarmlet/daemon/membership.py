@@ -38,7 +38,7 @@ from swarmlet.daemon.joining import (
     forget_cluster,
     join_cluster,
 )
-from swarmlet.daemon.node import Node, has_proxies
+from swarmlet.daemon.node import Node, has_fleet, has_proxies
 from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import discard_superseded_log
 from swarmlet.daemon.removal import removed_text
@@ -62,6 +62,7 @@ from swarmlet.util.boundary import Boundary
 from swarmlet.util.waiting import Stopped, leaf_of, run_unless, wait_any
 lazy from swarmlet.cluster.store import NotLeader
 lazy from swarmlet.daemon.backup import back_up, read_backup_untrusted, restore_cluster
+lazy from swarmlet.daemon.fleet import end_fleet
 lazy from swarmlet.daemon.founding import found_cluster
 lazy from swarmlet.daemon.logkeys import keys_for_raft
 lazy from swarmlet.daemon.proxies import end_proxies
@@ -489,6 +490,8 @@ class MembershipController:
         """End the processes that outlive the daemon, but not the node."""
         if has_proxies(self._settings.run_dir):
             await end_proxies(self._settings.run_dir)
+        if has_fleet(self._settings.run_dir):
+            await end_fleet(self._settings.run_dir)
         await leave_storage(self._executor)
 
     async def _give_up(self) -> None:

@@ -88,6 +88,7 @@ from swarmlet.util.hostmemory import memory_bytes
 lazy from swarmlet.daemon.alerting import Alerting
 lazy from swarmlet.daemon.backuptimer import BackupTimer
 lazy from swarmlet.daemon.enrolment import ManagerEnrolment
+lazy from swarmlet.daemon.fleet import NodeFleet, end_fleet
 lazy from swarmlet.daemon.floatingips import FloatingIps
 lazy from swarmlet.daemon.imagepinning import ImagePinner
 lazy from swarmlet.daemon.manager import Manager
@@ -128,6 +129,11 @@ LOCKED = "it has been locked since its start: run `swarmlet unlock` on it"
 def has_proxies(run_dir: Path) -> bool:
     """Whether any daemon has started the ingress or the gateway here, and none has stopped it."""
     return any((run_dir / "helpers" / name).exists() for name in PROXIES)
+
+
+def has_fleet(run_dir: Path) -> bool:
+    """Whether any daemon has started the fleet's process here, and none has stopped it."""
+    return (run_dir / "helpers" / "fleet").exists()
 
 
 class Node:
@@ -401,6 +407,9 @@ class Node:
                 nursery.start_soon(recheck_forever, self.manager.store, self.transport)
                 nursery.start_soon(self._boundary.keep_up, self._run_backups, self.manager)
                 nursery.start_soon(self._boundary.keep_up, self._run_alerts, self.manager)
+                nursery.start_soon(self._boundary.keep_up, self._run_fleet, self.manager)
+            elif has_fleet(self._run_dir):  # it was demoted
+                nursery.start_soon(end_fleet, self._run_dir)
             await nursery.start(self.renewer.run)
             nursery.start_soon(self._roots.run)
             nursery.start_soon(self._boundary.keep_up, self.storage.run)
@@ -434,6 +443,22 @@ class Node:
             )
             await self.alerting.run()
             self.alerting = None
+
+    async def _run_fleet(self, manager: Manager) -> None:
+        """It is loaded only once the swarm is in one."""
+        store = manager.store
+        while True:
+            if store.state.rows(Table.FLEET) or (store.state.cluster and has_fleet(self._run_dir)):
+                await NodeFleet(
+                    store,
+                    self.id,
+                    lambda: manager.leader.node if manager.leader else None,
+                    respond=self._respond,
+                    run_dir=self._run_dir,
+                    socket_path=self._settings.socket_path,
+                ).run()
+            if not store.state.rows(Table.FLEET):  # it may have joined another meanwhile
+                await store.wait_beyond(store.state.index)
 
     async def _see_to_log(self) -> bool:
         folder = self._settings.state_dir

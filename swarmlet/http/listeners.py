@@ -115,7 +115,7 @@ async def serve_local(
         answer = as_admin if is_root else respond
         await _serve_client(clients, f"uid {uid}", stream, answer, has_tunnels=True, may_pause=True)
 
-    await _accept_forever(listener, serve)
+    await accept_forever(listener, serve)
 
 
 async def _name_of(uid: int) -> str:
@@ -180,7 +180,7 @@ async def serve_http(
 
     async with trio.open_nursery() as nursery:
         for listener in listeners:
-            nursery.start_soon(_accept_forever, listener, serve)
+            nursery.start_soon(accept_forever, listener, serve)
         task_status.started(listeners[0].socket.getsockname()[1])
 
 
@@ -220,7 +220,7 @@ def for_programs(respond: Respond) -> Respond:
     return answer
 
 
-async def _accept_forever(
+async def accept_forever(
     listener: trio.SocketListener, serve: Callable[[trio.SocketStream], Awaitable[None]]
 ) -> None:
     async def serve_one(stream: trio.SocketStream) -> None:

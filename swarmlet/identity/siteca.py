@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 
 from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
@@ -39,9 +39,9 @@ def new_key() -> bytes:
 def new_root(swarm: str) -> tuple[bytes, bytes]:
     """Return a root for the swarm with this id, and its key, as PEM."""
     pem = new_key()
-    key, name = _load(pem), _name(f"swarmlet ingress CA {swarm[:12]}")
+    key, name = load_key(pem), name_of(f"swarmlet ingress CA {swarm[:12]}")
     root = (
-        _begin(name, name, key, ROOT_START, ROOT_END)
+        begin(name, name, key.public_key(), ROOT_START, ROOT_END)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage(is_root=True), critical=True)
         .sign(key, SHA256())
@@ -51,12 +51,12 @@ def new_root(swarm: str) -> tuple[bytes, bytes]:
 
 def sign(root_pem: bytes, root_key_pem: bytes, hosts: Sequence[str], now: float) -> bytes:
     """Return a certificate for *hosts*, which may be wildcards or addresses, with its key."""
-    root, root_key = x509.load_pem_x509_certificate(root_pem), _load(root_key_pem)
+    root, root_key = x509.load_pem_x509_certificate(root_pem), load_key(root_key_pem)
     pem, start = new_key(), max(datetime.fromtimestamp(now, UTC) - BACKDATED, ROOT_START)
-    subject = _name(hosts[0] if len(hosts[0]) <= COMMON_NAME_MAX else "swarmlet ingress")
+    subject = name_of(hosts[0] if len(hosts[0]) <= COMMON_NAME_MAX else "swarmlet ingress")
     issuer_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(root_key.public_key())
     certificate = (
-        _begin(root.subject, subject, _load(pem), start, start + LIFETIME)
+        begin(root.subject, subject, load_key(pem).public_key(), start, start + LIFETIME)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage(is_root=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
@@ -74,24 +74,23 @@ def _general_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _load(pem: bytes) -> ec.EllipticCurvePrivateKey:
+def load_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     key = load_pem_private_key(pem, None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     return key
 
 
-def _name(common_name: str) -> x509.Name:
+def name_of(common_name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
 
 
-def _begin(
+def begin(
     issuer: x509.Name,
     subject: x509.Name,
-    key: ec.EllipticCurvePrivateKey,
+    public: ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey,
     start: datetime,
     end: datetime,
 ) -> x509.CertificateBuilder:
-    public = key.public_key()
     builder = x509.CertificateBuilder(
         issuer, subject, public, x509.random_serial_number(), start, end
     )

@@ -34,6 +34,7 @@ class Via(enum.StrEnum):
     SOCKET = "socket"
     TCP = "tcp"
     ANONYMOUS = "anonymous"
+    FLEET = "fleet"  # a user of this site's hub
 
 
 @dataclass(frozen=True, slots=True)

@@ -94,6 +94,11 @@ def test_workers_refusal_names_the_managers() -> None:
 def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> None:
     """The whole table by name, so that a new route is placed on purpose."""
     routes = (*EARLY_ROUTES, *(route for load in LATE_ROUTES for route in load()))
+    of_fleets = [route for route in routes if route.pattern.startswith("/swarmlet/fleet")]
+    assert {r.pattern: r.right for r in of_fleets if r.right is not Right.MANAGE} == {
+        "/swarmlet/fleet/credentials": Right.RELAY,
+    }
+    routes = tuple(route for route in routes if route not in of_fleets)
     by_right = {
         right: sorted(f"{r.method} {r.pattern}" for r in routes if r.right is right)
         for right in Right

@@ -13,7 +13,15 @@ from hypothesis import given, settings
 from swarmlet.api.cluster.redaction import MASK, redact, redact_event
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.api.http.call import Route
-from swarmlet.api.http.rights import ROLES, SECRET_FLAGS, SELF_SERVICE, WITHOUT_SIGN_IN, Right
+from swarmlet.api.http.rights import (
+    ROLES,
+    SECRET_FLAGS,
+    SELF_SERVICE,
+    SITE_API,
+    SITE_CONNECT,
+    WITHOUT_SIGN_IN,
+    Right,
+)
 from swarmlet.api.http.router import Router
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
 from swarmlet.api.users.operators import scaled_or_restarted
@@ -95,7 +103,9 @@ async def test_every_route_with_every_role(api):
     assert allowed["operator"] == {*ROLES, WITHOUT_SIGN_IN}
     assert {*SELF_SERVICE, *SECRET_FLAGS} <= allowed["admin"]
     assert allowed["operator"] - allowed["viewer"] >= {"POST /services/{id}/update"}
-    assert {name for name in allowed["viewer"] if not name.startswith("GET ")} == {WITHOUT_SIGN_IN}
+    changes = {name for name in allowed["viewer"] if not name.startswith("GET ")}
+    to_sites = {name for name in changes if name.endswith((SITE_API, SITE_CONNECT))}  # they decide
+    assert changes - to_sites == {WITHOUT_SIGN_IN}
     gives_secrets = re.compile(
         r"/(archive|export|changes|contents|top|get|attach|exec|build|bundle|attestations|users)\b"
         r"|/images/.*/history|/swarm$|unlockkey|/tokens|/create|later"

@@ -23,6 +23,8 @@ from swarmlet.model import (
     Cluster,
     Config,
     Difference,
+    Fleet,
+    FleetSite,
     FloatingIp,
     FollowedStack,
     HistoryEntry,
@@ -86,6 +88,11 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             hidden = {"Credentials": _Hidden(dict(row.credentials))} if row.credentials else {}
             timing = {"Every": row.every, "Window": row.window, "CorrectDrift": row.corrects_drift}
             return row.id, {**row.settings, **timing, **hidden}
+        case Fleet():
+            settings = {"Addresses": list(row.addresses), "ViewOnly": row.view_only}
+            return row.site or "hub", settings | {"JoinTokens": _Hidden(row.token_key)}
+        case FleetSite():
+            return row.id, {"Labels": dict(row.labels)}
         case FloatingIp():
             return row.id, {}
         case JoinToken() | Invitation():

@@ -143,6 +143,23 @@ async def forward(
         await trio.sleep(RETRY_PAUSE)
 
 
+async def ask_over(stream: trio.abc.Stream, request: Request, node: LocalNode, whom: str) -> Answer:
+    """Send *request* once over *stream*, which the answer then owns. Raises Unavailable."""
+    upstream = Upstream(stream)
+    try:
+        head = await _ask(request, node, upstream, request.target, NODE_ANSWER_SECONDS)
+        if request.method == "HEAD":  # its Content-Length is not that of a body
+            await upstream.aclose()
+            return Response(head.status, b"", end_to_end(head.headers))
+        return await _relay(head, upstream, whom)
+    except BaseException as exc:
+        with trio.CancelScope(shield=True):
+            await upstream.aclose()
+        if isinstance(exc, _AnswerLost):
+            raise Unavailable(f"{whom} went away before it answered ({exc})") from None
+        raise
+
+
 async def look_at_leader(
     node: LocalNode, target: str, *, seconds: float, bytes_max: int
 ) -> tuple[int, Any]:

@@ -89,11 +89,18 @@ _FOR_VIEWERS: Final = """
     /swarmlet/routes /swarmlet/proxies/{name} /swarmlet/certificates /swarmlet/ingress/ca
     /swarmlet/upgrade
     /swarmlet/registry /swarmlet/registry/{name...} /swarmlet/alerts /swarmlet/alerts/{name}
+    /swarmlet/fleet /swarmlet/fleet/sites /swarmlet/fleet/sites/{name}
 """
+#: These lead to a site of the fleet, which applies the caller's role to each call.
+SITE_API: Final = "/swarmlet/fleet/sites/{name}/api/{path...}"
+SITE_CONNECT: Final = "/swarmlet/fleet/sites/{name}/connect"
+SITE_METHODS: Final = "GET", "POST", "PUT", "DELETE"
 #: The least role for each route that is not for admins alone.
 ROLES: Final[Mapping[str, UserRole]] = frozendict(
     {
         **{f"GET {pattern}": UserRole.VIEWER for pattern in _FOR_VIEWERS.split()},
+        **{f"{method} {SITE_API}": UserRole.VIEWER for method in SITE_METHODS},
+        f"POST {SITE_CONNECT}": UserRole.VIEWER,
         "POST /services/{id}/update": UserRole.OPERATOR,
         "POST /swarmlet/stacks/{name}/rollback": UserRole.OPERATOR,
         "POST /nodes/{id}/update": UserRole.OPERATOR,

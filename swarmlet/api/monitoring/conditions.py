@@ -20,6 +20,7 @@ from swarmlet.manager.rootrotation import is_rotating
 from swarmlet.manager.view import View
 from swarmlet.model import BackupSchedule, Node, NodeId, Proxy, Role, Table, UpgradePhase, backups
 from swarmlet.model.proxies import DASHBOARD, FUNCTIONS, INGRESS
+lazy from swarmlet.api.fleet.conditions import fleet_conditions
 
 NOTE, WARNING, CRITICAL = Severity
 #: Seconds before its end from which a certificate that nothing will renew is reported.
@@ -30,13 +31,14 @@ VOLUME_FULL_SHARE = 0.9
 ALERT_ATTEMPTS = 3
 #: All kinds of conditions that a daemon finds.
 KINDS = """
-    alert-failing backup-failed backup-none backup-overdue ca-rotation certificate floating-ip
-    job-failed job-missed job-waiting manager-locked manager-unreachable networks-unencrypted
-    no-leader no-swarm node-address node-clock node-disk node-down node-encryption node-error
-    node-ingress node-memory node-shutdown node-tasks node-version port-taken proxy-down
-    quorum-at-risk service-crash-loop service-replicas service-update service-waiting
-    upgrade upgrade-halted stack-deploying stack-drift stack-follow
-    stack-followed stack-unfinished volume-degraded volume-full volume-unavailable
+    alert-failing backup-failed backup-none backup-overdue ca-rotation certificate fleet-hub
+    fleet-link floating-ip job-failed job-missed job-waiting manager-locked manager-unreachable
+    networks-unencrypted no-leader no-swarm node-address node-clock node-disk node-down
+    node-encryption node-error node-ingress node-memory node-shutdown node-tasks node-version
+    port-taken proxy-down quorum-at-risk service-crash-loop service-replicas service-update
+    service-waiting site-silent site-unwell stack-deploying stack-drift stack-follow
+    stack-followed stack-unfinished upgrade upgrade-halted volume-degraded volume-full
+    volume-unavailable
 """.split()  # noqa: SIM905 (a list would take a line for each)
 _NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.
@@ -74,6 +76,7 @@ def assess(site: Site) -> list[Condition]:
         found += () if site.is_masked else _backups(site, view)
         found += _networks(view)
         found += _upgrade(view)
+        found += fleet_conditions(view, site.fleet) if site.fleet else ()
     found += _floating_ips(site)
     found += _alerts(site)
     return sorted(found, key=lambda condition: -condition.severity)

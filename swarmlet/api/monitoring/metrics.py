@@ -26,10 +26,11 @@ from swarmlet.cluster.state import by_service
 from swarmlet.engine.hostusage import HostUsage
 from swarmlet.manager import certificates
 from swarmlet.manager.view import View, is_wanted
-from swarmlet.model import TaskState
+from swarmlet.model import Table, TaskState
 from swarmlet.model.proxies import INGRESS
 from swarmlet.model.routes import LABEL, valid_routes
 from swarmlet.runtime.statistics import ContainerUsage
+lazy from swarmlet.api.fleet.conditions import VERDICTS, write_sites
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 #: Each name without `swarmlet_`, and its help. Those that end in `_total` are counters.
@@ -71,6 +72,8 @@ METRICS = {
     "node_ready": "Whether a node is connected to the leader.",
     "service_replicas_desired": "Tasks that a service should run.",
     "service_replicas_running": "Tasks that a service runs.",
+    "fleet_sites": "Sites of this hub, by their verdict.",
+    "fleet_site_connected": "Whether a site has a link to this hub.",
     "job_failed_tasks": "Tasks of a job's last run that have failed.",
     "tasks": "Tasks that should run, by their state.",
     "volume_size_bytes": "Size of a replicated volume.",
@@ -176,8 +179,18 @@ def add_site(metrics: Metrics, site: Site) -> None:
     if (schedule := backup_schedule(view)) is not None:
         metrics.add("backup_last_success_timestamp_seconds", schedule.complete_at)
     _add_proxies(metrics, view, site.proxies)
+    if site.fleet is not None and view.state.rows(Table.FLEET_SITE):
+        _add_sites(metrics, write_sites(view, site.fleet))
     for address in site.floating_ips:
         metrics.add("floating_ip_held", bool(address.holders), address=address.address)
+
+
+def _add_sites(metrics: Metrics, sites: Iterable[Mapping[str, Any]]) -> None:
+    for verdict in VERDICTS:
+        metrics.add("fleet_sites", 0, verdict=verdict)
+    for site in sites:
+        metrics.add("fleet_sites", 1, verdict=site["Verdict"])
+        metrics.add("fleet_site_connected", site["Verdict"] != "silent", site=site["Name"])
 
 
 def _add_services(metrics: Metrics, view: View, *, has_ingress: bool) -> None:

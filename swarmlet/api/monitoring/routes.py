@@ -35,6 +35,7 @@ from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, Role, Table
 from swarmlet.util.numerals import is_number
+lazy from swarmlet.api.fleet import process as fleet_process
 
 #: Seconds that the leader has to answer, besides the round trips. They cover an election.
 LEADER_SECONDS = 8.0
@@ -83,12 +84,15 @@ async def site_of_leader(call: Call) -> Site:
     proxies: dict[str, Sequence[dict[str, str]]] = {}
     for proxy in call.view.state.rows(Table.PROXY).values():
         proxies[proxy.id] = await states_on_nodes(call, proxy)
+    in_fleet = call.view.state.rows(Table.FLEET) and not call.masked
+    fleet = await fleet_process.state(call.node) if in_fleet else None
     return replace(
         _site_here(call),
         view=call.view,
         is_masked=call.masked,
         peers=raft_peers(call),
         proxies=proxies,
+        fleet=fleet,
         stack_activity=call.control.stack_activity,
     )
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
 
 from swarmlet.api.backend import AlertFailure, FloatingIpState, LocalStatus, Member
 from swarmlet.api.raftstate import RaftPeer
@@ -49,6 +50,8 @@ class Site:
     proxies: Mapping[str, Sequence[Mapping[str, str]]] = frozendict()
     stack_activity: Activity | None = None  # only the leader has it
     alert_failures: Mapping[str, AlertFailure] = frozendict()
+    #: In a fleet, the state of its process on the leader (api/fleet/process.py).
+    fleet: Mapping[str, Any] | None = None
 
 
 def worst(conditions: Iterable[Condition]) -> Severity:

@@ -24,7 +24,8 @@ import trio
 
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.cluster.redaction import redact_event, redact_json
-from swarmlet.api.http.router import Router, as_api_error
+from swarmlet.api.http.rights import SITE_API
+from swarmlet.api.http.router import Router, as_api_error, compile_pattern
 from swarmlet.api.users import credentials, passwords
 from swarmlet.api.users.credentials import Login
 from swarmlet.api.users.throttle import Throttle
@@ -70,8 +71,8 @@ SIGN_OUTS_MAX: Final = 256
 REDACTED_BYTES_MAX, THREAD_FROM_BYTES = 32 << 20, 64 << 10
 #: Not passed on: a worker must not get a user's token.
 DROPPED_HEADERS: Final = frozenset({"authorization", "cookie", FORWARDED})
-#: Routes whose JSON has only figures, and may go on for ever.
-FIGURES: Final = frozenset({"/containers/{id}/stats", "/swarmlet/stats"})
+#: Routes whose JSON may go on for ever. It has only figures, or a site has redacted it already.
+ENDLESS: Final = frozenset({"/containers/{id}/stats", "/swarmlet/stats", SITE_API})
 NOT_VALID: Final = "the session or token has expired, was revoked or is wrong; sign in again"
 
 
@@ -120,7 +121,7 @@ class Gate:
 
         answer = await self._pass_on(replace(request, body=request.body.checked(check)), login)
         if not login.allows(UserRole.ADMIN):
-            answer = await self._redacted(request, answer)
+            answer = await redacted(request, answer)
         match answer:
             case Streamed():
                 return replace(answer, produce=partial(_while_valid, check, answer.produce))
@@ -225,24 +226,21 @@ class Gate:
         is_void = user is None or user.session_key != login.user.session_key
         return is_void or (user is not None and login.session in user.signed_out)
 
-    # What viewers and operators are shown.
 
-    async def _redacted(self, request: Request, answer: Answer) -> Answer:
-        """Redact all JSON, whichever handler or node has made it, so that none can forget to."""
-        if isinstance(answer, Upgraded) or "json" not in "".join(
-            values_of(answer.headers, "content-type")
-        ):
+async def redacted(request: Request, answer: Answer) -> Answer:
+    """Redact all JSON, whichever handler or node has made it, so that none can forget to."""
+    type_ = "".join(values_of(answer.headers, "content-type"))
+    if isinstance(answer, Upgraded) or "json" not in type_:
+        return answer
+    if isinstance(answer, Streamed):
+        if any(compile_pattern(pattern).fullmatch(request.path) for pattern in ENDLESS):
             return answer
-        if isinstance(answer, Streamed):
-            pattern = self._router.find(request.method, request.path)[0].pattern
-            if pattern in FIGURES:
-                return answer
-            if pattern == "/events":
-                return replace(answer, produce=partial(_redact_events, answer.produce))
-            answer = await gathered(answer, bytes_max=REDACTED_BYTES_MAX)
-        if len(answer.body) < THREAD_FROM_BYTES:
-            return replace(answer, body=redact_json(answer.body))
-        return replace(answer, body=await trio.to_thread.run_sync(redact_json, answer.body))
+        if request.path == "/events":
+            return replace(answer, produce=partial(_redact_events, answer.produce))
+        answer = await gathered(answer, bytes_max=REDACTED_BYTES_MAX)
+    if len(answer.body) < THREAD_FROM_BYTES:
+        return replace(answer, body=redact_json(answer.body))
+    return replace(answer, body=await trio.to_thread.run_sync(redact_json, answer.body))
 
 
 async def _redact_events(produce: Callable[[Send], Awaitable[None]], send: Send) -> None:

@@ -1,0 +1,15 @@
+"""The link between the hub of a fleet and its sites. daemon/fleet.py starts the process.
+
+    __main__.py     starts one of the three programs, or asks the hub once for `join` and `leave`
+    hub.py          on the hub's leader: accepts sites, and keeps their reports in memory
+    listening.py    the hub's port; its other managers pass connections on to the leader
+    site.py         on a site's leader: dials the hub, reports, and serves the hub's tunnels
+    greeting.py     TLS, and the one request and answer with which a connection begins
+    multiplexer.py  many byte streams over that connection, as HTTP/2 streams
+
+What always holds
+    - Only a site dials. After the greeting the hub is the HTTP/2 client, so it opens all streams.
+    - Nothing is stored here. A new leader of the hub learns all again from the sites.
+    - A site is told nothing of another. What it sends is bounded in size and rate.
+    - A site's daemon decides what the hub's users may do there.
+"""

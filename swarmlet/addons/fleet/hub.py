@@ -1,0 +1,204 @@
+"""Accepts the links of sites, and keeps what they report. It serves the daemon at a Unix socket:
+
+GET /state                  {"Error", "Sites": {NAME: {"Connected", "SilentSeconds", "Report"}}}
+POST /sites/NAME            upgrades to a connection to that site's API, for ?user= with ?role=
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from dataclasses import field
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from swarmlet.addons.fleet import greeting
+from swarmlet.addons.fleet.listening import Listener
+from swarmlet.addons.fleet.multiplexer import Multiplexer
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import ClientError, Refused
+from swarmlet.fields.errors import SpecError
+from swarmlet.http.exchange import (
+    Answer,
+    ApiError,
+    RawStream,
+    Request,
+    Upgraded,
+    as_json,
+    json_response,
+)
+from swarmlet.http.listeners import serve_unix
+from swarmlet.model.fleet import PROCESS_SOCKET, fingerprint, read_report_untrusted
+from swarmlet.streams.splice import splice
+from swarmlet.streams.tls import TlsStream
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import wait_any
+
+logger = logging.getLogger(__name__)
+
+#: Connections that have not shown a certificate or a token yet. One more ends the oldest.
+STRANGERS_MAX = 256
+#: Links of one site. It has several while its managers know no leader, or an old one is dead.
+LINKS_MAX = 3
+#: The least time between two reports of a link, and between two tries to ask the daemon.
+REPORT_SECONDS = RETRY_SECONDS = 1.0
+
+
+@dataclass(slots=True)
+class Site:
+    name: str
+    links: dict[Multiplexer, trio.CancelScope] = field(default_factory=dict)
+    #: By link, in the order in which they came.
+    reports: dict[Multiplexer, dict[str, Any]] = field(default_factory=dict)
+    #: Of the last link that has ended.
+    last_report: dict[str, Any] | None = None
+    heard_at: float | None = None
+
+    def best_link(self) -> Multiplexer | None:
+        """The one that has reported last. A manager that is cut off from a leader comes second."""
+
+        def has_leader(link: Multiplexer) -> bool:
+            return all(one["ID"] != "no-leader" for one in self.reports[link]["Conditions"])
+
+        return max(reversed(self.reports), key=has_leader, default=None)
+
+    def state(self) -> dict[str, Any]:
+        heard_at = max((link.heard_at for link in self.links), default=self.heard_at)
+        best = self.best_link()
+        return {
+            "Connected": best is not None,
+            "SilentSeconds": None if heard_at is None else trio.current_time() - heard_at,
+            "Report": self.reports[best] if best else self.last_report,
+        }
+
+
+class Hub:
+    def __init__(self, daemon: Daemon, credentials: dict[str, Any]) -> None:
+        self._daemon = daemon
+        self._context = greeting.hub_context(credentials["Certificate"], credentials["Key"])
+        self._listener = Listener(credentials["Listen"], self._serve)
+        self._sites: dict[str, Site] = {}  # by the fingerprints of their certificates
+        self._strangers: dict[trio.CancelScope, None] = {}
+        self._loading = trio.Lock()
+        self._asking = trio.CapacityLimiter(4)  # strangers must not keep the daemon busy
+        self._keep(credentials["Sites"])
+
+    async def run(self, folder: Path) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(serve_unix, folder / PROCESS_SOCKET, self._respond)
+            nursery.start_soon(self._listener.run)
+            nursery.start_soon(self._follow_sites)
+
+    # The list of sites.
+
+    async def _follow_sites(self) -> None:
+        cursor = ""
+        while True:
+            try:
+                found = await self._daemon.ask(
+                    "GET", "/swarmlet/watch", kind="fleet_site", since=cursor
+                )
+                if found["Cursor"] != cursor:
+                    await self._load_sites()
+                cursor = found["Cursor"]
+            except ClientError:
+                await trio.sleep(RETRY_SECONDS)
+
+    async def _load_sites(self) -> None:
+        """Raises ClientError."""
+        async with self._loading:
+            self._keep((await self._daemon.ask("GET", "/swarmlet/fleet/credentials"))["Sites"])
+
+    def _keep(self, names: dict[str, str]) -> None:
+        for key in self._sites.keys() - names.keys():
+            for scope in self._sites.pop(key).links.values():
+                scope.cancel()
+        for key in names.keys() - self._sites.keys():
+            self._sites[key] = Site(names[key])
+
+    # Connections.
+
+    async def _serve(self, plain: trio.SocketStream) -> None:
+        stream, site = TlsStream(plain, self._context, server_side=True), None
+        with trio.move_on_after(greeting.GREETING_SECONDS) as scope:
+            if len(self._strangers) >= STRANGERS_MAX:
+                del self._strangers[oldest := next(iter(self._strangers))]
+                oldest.cancel()
+            self._strangers[scope] = None
+            try:
+                await stream.do_handshake()
+                site = await self._greet(stream)
+            finally:
+                self._strangers.pop(scope, None)
+        if site is not None:
+            await self._link(site, stream)
+
+    async def _greet(self, stream: TlsStream) -> Site | None:
+        """Answer the greeting. Return the site if its link follows."""
+        request = await greeting.receive(stream)
+        action, key = request.pop("Action", None), fingerprint(stream.peer_certificate() or b"")
+        site, answer = self._sites.get(key), {}
+        try:
+            if action == "join":
+                async with self._asking:
+                    answer = await self._daemon.ask("POST", "/swarmlet/fleet/sites", request)
+                await self._load_sites()
+            elif site is None:
+                answer = {"Error": "the hub does not know this site, or has removed it"}
+            elif action == "leave":
+                await self._daemon.ask("DELETE", f"/swarmlet/fleet/sites/{site.name}")
+            elif action != "link":
+                answer = {"Error": "the hub does not know this request; upgrade it"}
+        except ClientError as exc:
+            is_final = isinstance(exc, Refused) and exc.status < 500
+            answer = answer or {"Error": str(exc) if is_final else "the hub is busy; try again"}
+        await greeting.send(stream, answer)
+        return self._sites.get(key) if action == "link" and not answer else None
+
+    async def _link(self, site: Site, stream: TlsStream) -> None:
+        link = Multiplexer(stream)
+        for old in list(site.links.values())[: 1 - LINKS_MAX]:
+            old.cancel()
+        with trio.CancelScope() as site.links[link]:
+            try:
+                await wait_any([link.run, lambda: self._read_reports(site, link)])
+            finally:
+                del site.links[link]
+                site.last_report = site.reports.pop(link, site.last_report)
+                site.heard_at = max(link.heard_at, site.heard_at or link.heard_at)
+
+    async def _read_reports(self, site: Site, link: Multiplexer) -> None:
+        with suppress(trio.BrokenResourceError):
+            reports = link.open("/reports")
+            while True:
+                try:
+                    report = read_report_untrusted(await greeting.receive(reports))
+                except SpecError as exc:
+                    logger.warning("report refused site=%s reason=%r", site.name, str(exc)[:200])
+                    return
+                site.reports.pop(link, None)
+                site.reports[link] = report
+                await trio.sleep(REPORT_SECONDS)
+
+    # What the daemon asks.
+
+    async def _respond(self, request: Request) -> Answer:
+        if request.path == "/state":
+            sites = {site.name: site.state() for site in self._sites.values()}
+            return json_response({"Error": self._listener.error, "Sites": sites})
+        name = request.path.removeprefix("/sites/")
+        site = next((one for one in self._sites.values() if one.name == name), None)
+        if site is None or (link := site.best_link()) is None:
+            raise ApiError(502, f"site {name} is not connected; see `swarmlet fleet ls`")
+        caller = as_json([request.query.text("user"), request.query.text("role")]).decode()
+        try:
+            channel = link.open("/api", {"caller": caller})
+        except trio.BrokenResourceError as exc:
+            raise ApiError(502, f"site {name}: {exc}") from None
+
+        async def join(client: RawStream) -> None:
+            await splice(client, channel)
+
+        return Upgraded(join, close=channel.aclose)

@@ -1,0 +1,119 @@
+"""Keeps a site's link to its hub. It serves the daemon at a Unix socket:
+
+GET /state    {"Error"}, which is empty while the link is up
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from swarmlet import VERSION
+from swarmlet.addons.fleet import greeting
+from swarmlet.addons.fleet.multiplexer import Channel, Multiplexer
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import ClientError
+from swarmlet.http.exchange import Answer, Request, json_response
+from swarmlet.http.listeners import serve_unix
+from swarmlet.http.serving import contained
+from swarmlet.model.fleet import PROCESS_SOCKET, TUNNEL_SOCKET, read_report_untrusted
+from swarmlet.streams.splice import splice
+
+logger = logging.getLogger(__name__)
+
+#: The pause before another try doubles from the first figure to the second.
+BACKOFF_MIN, BACKOFF_MAX = 1.0, 30.0
+#: The pause after the hub has refused this site. A handshake takes some kilobytes.
+REJECTED_SECONDS = 300.0
+#: Between two looks at the site's status. Only a change is sent.
+LOOK_SECONDS = 5.0
+STATUS_SECONDS = 30.0
+
+
+def dialer_of(credentials: Mapping[str, Any]) -> greeting.Dialer:
+    identity = credentials.get("Certificate", "") + credentials.get("Key", "")
+    return greeting.Dialer(credentials["Addresses"], credentials["Fingerprint"], identity)
+
+
+class Agent:
+    def __init__(self, daemon: Daemon, credentials: dict[str, Any]) -> None:
+        self._daemon, self._dialer = daemon, dialer_of(credentials)
+        self._view_only = credentials["ViewOnly"]
+        self._error = "it is connecting"
+
+    async def run(self, folder: Path) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(serve_unix, folder / PROCESS_SOCKET, self._respond)
+            backoff = BACKOFF_MIN
+            while True:
+                began, pause = trio.current_time(), 0.0
+                try:
+                    stream, _ = await self._dialer.greet({"Action": "link"})
+                except greeting.Unreached as exc:
+                    self._note(str(exc))
+                except greeting.Rejected as exc:
+                    self._note(str(exc))
+                    pause = REJECTED_SECONDS
+                else:
+                    self._note("")
+                    await self._link(stream, folder)
+                    self._note("the connection was lost")
+                    if trio.current_time() - began > BACKOFF_MIN * 5:
+                        backoff = BACKOFF_MIN
+                # All sites lose a hub at the same moment, and must not return at the same one.
+                await trio.sleep(max(pause, backoff) * random.uniform(0.5, 1))
+                backoff = min(2 * backoff, BACKOFF_MAX)
+
+    def _note(self, error: str) -> None:
+        if error != self._error:
+            logger.info("link %s", f"down reason={error}" if error else "up")
+        self._error = error
+
+    async def _respond(self, request: Request) -> Answer:
+        return json_response({"Error": self._error})
+
+    async def _link(self, stream: trio.abc.Stream, folder: Path) -> None:
+        try:
+            async with trio.open_nursery() as nursery:
+
+                def accept(channel: Channel, headers: Mapping[str, str]) -> None:
+                    nursery.start_soon(self._serve, folder, channel, headers)
+
+                await Multiplexer(stream, accept).run()
+                nursery.cancel_scope.cancel()
+        finally:
+            await trio.aclose_forcefully(stream)
+
+    async def _serve(self, folder: Path, channel: Channel, headers: Mapping[str, str]) -> None:
+        with contained():
+            async with channel:
+                match headers[":path"]:
+                    case "/reports":
+                        await self._send_reports(channel)
+                    case "/api":
+                        async with await trio.open_unix_socket(folder / TUNNEL_SOCKET) as api:
+                            await api.send_all(f"{headers['caller']}\n".encode())
+                            await splice(channel, api)
+                await channel.send_eof()
+
+    async def _send_reports(self, channel: Channel) -> None:
+        sent = None
+        while True:
+            if (report := await self._report()) != sent:
+                await greeting.send(channel, sent := report)
+            await trio.sleep(LOOK_SECONDS)
+
+    async def _report(self) -> dict[str, Any]:
+        try:
+            status = await self._daemon.ask("GET", "/swarmlet/status", seconds=STATUS_SECONDS)
+        except ClientError as exc:
+            summary = "the daemon of the manager with the link does not answer"
+            lost = {"ID": "no-daemon", "Severity": "critical", "Summary": summary}
+            status = {"Verdict": "critical", "Conditions": [lost | {"Cause": str(exc)}]}
+        own = {"Version": VERSION, "ViewOnly": self._view_only}
+        return read_report_untrusted(status | (status.get("Overview") or {}) | own)

@@ -1,0 +1,11 @@
+"""A fleet: one swarm is the hub, and other swarms, its sites, keep a link to it (addons/fleet).
+
+    routes.py      founding, joining and leaving a fleet, its tokens, and the list of sites
+    tunnels.py     the API of a site, through the hub
+    process.py     asks the fleet's process on this node
+    conditions.py  what `swarmlet status` says about the fleet                           (pure)
+
+What always holds
+    - Raft never spans sites, and a site needs its hub for nothing.
+    - The hub stores a site's name, labels and certificate. Reports stay in memory.
+"""

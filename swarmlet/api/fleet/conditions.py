@@ -1,0 +1,67 @@
+"""The sites of a fleet as the API shows them, and the conditions that follow from that. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from swarmlet.api.monitoring.site import Condition, Severity
+from swarmlet.docker.times import timestamp
+from swarmlet.manager.view import View
+from swarmlet.model import Fleet, FleetSite, Table
+
+_NO_REPORT = frozendict(Conditions=(), Version="", Nodes=0, ReadyNodes=0, ViewOnly=False)
+#: The order of a list: sites with problems come first.
+VERDICTS = "critical", "silent", "warning", "well"
+
+
+def write_site(site: FleetSite, process: Mapping[str, Any], now: float) -> dict[str, Any]:
+    """*process* is the state of the hub's process. A silent site shows its last report."""
+    link = process.get("Sites", {}).get(site.id, {})
+    report, silence = link.get("Report") or _NO_REPORT, link.get("SilentSeconds")
+    return {
+        "Name": site.id,
+        "Labels": dict(site.labels),
+        "CreatedAt": timestamp(site.created_at),
+        **report,
+        "Verdict": report["Verdict"] if link.get("Connected") else "silent",
+        "LastSeen": None if silence is None else timestamp(now - silence),
+    }
+
+
+def write_sites(view: View, process: Mapping[str, Any]) -> list[dict[str, Any]]:
+    rows, now = view.state.rows(Table.FLEET_SITE).values(), view.now
+    sites = [write_site(site, process, now) for site in rows]
+    return sorted(sites, key=lambda site: (VERDICTS.index(site["Verdict"]), site["Name"]))
+
+
+def fleet_conditions(view: View, process: Mapping[str, Any]) -> Iterator[Condition]:
+    fleet: Fleet | None = view.state.find(Table.FLEET, "fleet")
+    error, command = process["Error"], "swarmlet fleet status"
+    if fleet is None:
+        return
+    if fleet.site:
+        if error:  # only a note, since a site does not depend on its hub
+            yield Condition("fleet-link", "", Severity.NOTE, "no link to the hub", error, command)
+    elif error:
+        summary = "the hub accepts no sites"
+        yield Condition("fleet-hub", "", Severity.CRITICAL, summary, error, command)
+    else:
+        yield from filter(None, map(_condition_of, write_sites(view, process)))
+
+
+def _condition_of(site: Mapping[str, Any]) -> Condition | None:
+    name, verdict = site["Name"], site["Verdict"]
+    if verdict == "silent":
+        seen = site["LastSeen"] and f"it was last seen at {site['LastSeen'][:19]}Z"
+        cause = seen or "it has not connected since the hub's leader started"
+        summary, command = f"site {name} is silent", f"swarmlet fleet status  # on {name}"
+        return Condition("site-silent", name, Severity.WARNING, summary, cause, command)
+    if verdict == "well":
+        return None
+    cause = "; ".join(
+        [one["Summary"] for one in site["Conditions"] if one["Severity"] != "note"][:3]
+    )
+    summary = f"site {name} {'is critical' if verdict == 'critical' else 'has a warning'}"
+    command = f"swarmlet --site {name} status"
+    return Condition("site-unwell", name, Severity[verdict.upper()], summary, cause, command)

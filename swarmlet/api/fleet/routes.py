@@ -1,0 +1,252 @@
+"""/swarmlet/fleet: this swarm's part in a fleet.
+
+GET                       {"Role": "hub", "site" or "", "Name", "Addresses", "ViewOnly", "Error"}
+POST .../init             {"Addresses", "Listen"}: become a hub, or change its addresses
+POST .../token            {"TTL", "Rotate"} -> {"Token", "ExpiresAt"}
+POST .../join             {"Token", "Name", "Labels", "ViewOnly"}: become a site
+POST .../access           {"ViewOnly"}, on a site
+POST .../leave            -> {"Warnings"}
+GET .../sites             the sites with their reports, those with problems first
+GET, DELETE .../sites/{name}
+POST .../sites/{name}/labels    {"Add", "Remove"}
+
+For the fleet's process: GET .../credentials, and POST .../sites with the greeting of a new site.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import secrets
+from dataclasses import replace
+from typing import Any
+
+from swarmlet.api.fleet import process, tunnels
+from swarmlet.api.fleet.conditions import write_site, write_sites
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.idempotency import Once
+from swarmlet.api.http.rights import Right
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
+from swarmlet.manager import levels
+from swarmlet.manager.errors import NotFound, Unavailable
+from swarmlet.manager.fleet import check_in_no_fleet
+from swarmlet.manager.kinds import Delete
+from swarmlet.model import Fleet, FleetSite, Table
+from swarmlet.model.objects import SINCE
+from swarmlet.model.proxies import parse_listen
+lazy from swarmlet.identity.fleetca import BadRequest, new_hub, new_request, sign_untrusted
+lazy from swarmlet.model import fleet as rules
+
+_PATH = "/swarmlet/fleet"
+DAY = 86_400.0
+TTL_DEFAULT, TTL_MAX = DAY, 366 * DAY
+#: Both are below the time that a node waits for the leader's answer.
+JOIN_SECONDS, LEAVE_SECONDS = 45.0, 10.0
+
+
+def _fleet(call: Call) -> Fleet | None:
+    return call.view.state.find(Table.FLEET, "fleet")
+
+
+def the_hub(call: Call) -> Fleet:
+    if (fleet := _fleet(call)) is None:
+        raise ApiError(
+            409, "this swarm is not the hub of a fleet; `swarmlet fleet init` makes it one"
+        )
+    if fleet.site:
+        raise ApiError(409, f"this swarm is the site {fleet.site}; run this on its hub")
+    return fleet
+
+
+def _site(call: Call) -> FleetSite:
+    the_hub(call)
+    found: FleetSite | None = call.view.state.find(Table.FLEET_SITE, call.params["name"])
+    if found is None:
+        raise NotFound("site", call.params["name"])
+    return found
+
+
+async def inspect(call: Call) -> Answer:
+    fleet = _fleet(call)
+    role = "" if fleet is None else "site" if fleet.site else "hub"
+    error = (await process.state(call.node))["Error"] if fleet else ""
+    fleet = fleet or Fleet()
+    settings = {"Addresses": fleet.addresses, "Listen": fleet.listen, "ViewOnly": fleet.view_only}
+    return json_response({"Role": role, "Name": fleet.site, **settings, "Error": error})
+
+
+async def leave(call: Call) -> list[str]:
+    if (fleet := _fleet(call)) is None:
+        raise ApiError(409, "this swarm is not in a fleet")
+    warnings = []
+    if fleet.site:
+        try:
+            await process.ask_hub(_credentials(fleet), {"Action": "leave"}, LEAVE_SECONDS)
+        except ApiError as exc:
+            if exc.status != 403:  # the hub has removed it already
+                warnings.append(f"{exc}; run `swarmlet fleet rm {fleet.site}` there")
+    await call.control.delete(Delete(table=Table.FLEET, ids=(fleet.id,)))
+    return warnings
+
+
+def _credentials(fleet: Fleet) -> dict[str, Any]:
+    return {
+        "Addresses": fleet.addresses,
+        "Fingerprint": rules.fingerprint(fleet.hub_certificate),
+        "Certificate": fleet.certificate,
+        "Key": fleet.key,
+        "Listen": fleet.listen,
+        "ViewOnly": fleet.view_only,
+    }
+
+
+async def credentials(call: Call) -> Answer:
+    """From this manager's own copy, since a site also reports that it has no leader."""
+    if (view := call.node.own_view) is None or not view.state.rows(Table.FLEET):
+        raise Unavailable("this manager knows of no fleet")
+    sites = view.state.rows(Table.FLEET_SITE).values()
+    names = {rules.fingerprint(site.certificate): site.id for site in sites}
+    return json_response(_credentials(view.state.rows(Table.FLEET)["fleet"]) | {"Sites": names})
+
+
+# On the hub.
+
+
+async def init(call: Call) -> None:
+    fields = Fields(await call.request.body.json())
+    addresses, listen = fields.texts("Addresses"), fields.text("Listen")
+    fields.done()
+    if not 0 < len(addresses) <= rules.ADDRESSES_MAX:
+        raise SpecError(
+            "Addresses", f"give 1 to {rules.ADDRESSES_MAX} at which sites reach the hub"
+        )
+    fleet = _fleet(call)
+    listen = listen or (fleet and fleet.listen) or str(rules.parse_address(addresses[0])[1])
+    if not (port := parse_listen(listen, "Listen")[1]):
+        raise SpecError("Listen", "needs a port above 0")
+    addresses = tuple(rules.with_port(address, port) for address in addresses)
+    if fleet is None or fleet.site:
+        check_in_no_fleet(fleet)
+        own, key = new_hub(call.node.status.cluster_id)
+        token_key = secrets.token_bytes(32)
+        fleet = Fleet(hub_certificate=own, certificate=own, key=key, token_key=token_key)
+    await call.control.put(replace(fleet, addresses=addresses, listen=listen))
+
+
+async def token(call: Call) -> Answer:
+    fields = Fields(await call.request.body.json())
+    ttl, rotate = fields.seconds("TTL", TTL_DEFAULT), fields.flag("Rotate")
+    fields.done()
+    if not 1 <= ttl <= TTL_MAX:
+        raise SpecError("TTL", "must be from 1 second to 366 days")
+    hub, end = the_hub(call), int(call.view.now + ttl)
+    if rotate:
+        await call.control.put(hub := replace(hub, token_key=secrets.token_bytes(32)))
+    pin, signature = rules.fingerprint(hub.certificate), rules.sign_expiry(hub.token_key, end)
+    text = rules.Token(hub.addresses, pin, end, signature).text()
+    return json_response({"Token": text, "ExpiresAt": timestamp(end)})
+
+
+async def admit(call: Call) -> Answer:
+    """All of the body is a stranger's, so the token is checked first."""
+    hub, fields = the_hub(call), Fields(await call.request.body.json())
+    given = rules.parse_token(fields.text("Token"))
+    advice = "`swarmlet fleet token` on the hub prints a new one"
+    if not hmac.compare_digest(given.signature, rules.sign_expiry(hub.token_key, given.expires_at)):
+        raise ApiError(403, f"the token has been revoked or is not this hub's; {advice}")
+    if given.expires_at < call.view.now:
+        raise ApiError(403, f"the token has expired; {advice}")
+    name = rules.check_site_name(fields.text("Name"))
+    labels = rules.check_labels(fields.text_map("Labels"))
+    try:
+        certificate = sign_untrusted(hub.certificate, hub.key, name, fields.blob("Request"))
+    except BadRequest as exc:
+        raise SpecError("Request", str(exc)) from None
+    await call.control.put(FleetSite(id=name, certificate=certificate, labels=labels))
+    return json_response({"Certificate": certificate}, 201)
+
+
+async def list_sites(call: Call) -> Answer:
+    the_hub(call)
+    found = await process.state(call.node)
+    return await json_list_response(write_sites(call.view, found))
+
+
+async def inspect_site(call: Call) -> Answer:
+    return json_response(write_site(_site(call), await process.state(call.node), call.view.now))
+
+
+async def remove_site(call: Call) -> None:
+    await call.control.delete(Delete(table=Table.FLEET_SITE, ids=(_site(call).id,)))
+
+
+async def label_site(call: Call) -> None:
+    fields = Fields(await call.request.body.json())
+    added, removed, site = fields.text_map("Add"), fields.texts("Remove"), _site(call)
+    fields.done()
+    if missing := [key for key in removed if key not in site.labels]:
+        raise ApiError(400, f"site {site.id} has no label {missing[0][:70]!r}")
+    kept = {key: value for key, value in site.labels.items() if key not in removed}
+    await call.control.put(replace(site, labels=rules.check_labels(kept | added)))
+
+
+# On a site.
+
+
+async def join(call: Call) -> None:
+    fields = Fields(await call.request.body.json())
+    given, name = (
+        rules.parse_token(fields.text("Token")),
+        rules.check_site_name(fields.text("Name")),
+    )
+    labels, view_only = rules.check_labels(fields.text_map("Labels")), fields.flag("ViewOnly")
+    fields.done()
+    # Before the hub takes the name.
+    check_in_no_fleet(_fleet(call))
+    levels.require(call.view.state, SINCE[Table.FLEET], "fleets")
+    request, key = new_request(name)
+    greeting = {"Action": "join", "Token": given.text(), "Name": name, "Labels": dict(labels)}
+    answer = await process.ask_hub(
+        {"Addresses": given.addresses, "Fingerprint": given.fingerprint},
+        greeting | {"Request": base64.b64encode(request).decode()},
+        JOIN_SECONDS,
+    )
+    await call.control.put(
+        Fleet(
+            site=name,
+            addresses=given.addresses,
+            hub_certificate=answer["HubCertificate"],
+            certificate=answer["Certificate"],
+            key=key,
+            view_only=view_only,
+        )
+    )
+
+
+async def set_access(call: Call) -> None:
+    fields = Fields(await call.request.body.json())
+    view_only = fields.flag("ViewOnly")
+    fields.done()
+    if (fleet := _fleet(call)) is None or not fleet.site:
+        raise ApiError(409, "this swarm is not a site of a fleet")
+    await call.control.put(replace(fleet, view_only=view_only))
+
+
+ROUTES = (
+    Route("GET", _PATH, inspect, Right.MANAGE),
+    Route("POST", f"{_PATH}/init", Once(init, 204), Right.MANAGE),
+    Route("POST", f"{_PATH}/token", token, Right.MANAGE),
+    Route("POST", f"{_PATH}/join", Once(join, 204), Right.MANAGE),
+    Route("POST", f"{_PATH}/access", Once(set_access, 204), Right.MANAGE),
+    Route("POST", f"{_PATH}/leave", Once(leave, 200, lambda _: {"Warnings": []}), Right.MANAGE),
+    Route("GET", f"{_PATH}/credentials", credentials, Right.RELAY),
+    Route("GET", f"{_PATH}/sites", list_sites, Right.MANAGE),
+    Route("POST", f"{_PATH}/sites", admit, Right.MANAGE),
+    Route("GET", f"{_PATH}/sites/{{name}}", inspect_site, Right.MANAGE),
+    Route("DELETE", f"{_PATH}/sites/{{name}}", Once(remove_site, 204), Right.MANAGE),
+    Route("POST", f"{_PATH}/sites/{{name}}/labels", Once(label_site, 204), Right.MANAGE),
+    *tunnels.ROUTES,
+)

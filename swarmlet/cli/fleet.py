@@ -1,0 +1,219 @@
+"""`swarmlet fleet`: the hub, its sites, and the link between them."""
+
+from __future__ import annotations
+
+import sys
+import time
+
+from swarmlet.cli.app import App, Failure, Misuse, complain, emit
+from swarmlet.cli.common import (
+    document_format_option,
+    for_each,
+    format_option,
+    quiet_option,
+    read_password,
+)
+from swarmlet.cli.declare import Choice, Parsed, argument, command, option, pass_app
+from swarmlet.cli.output import inspect_each, parse_time, show
+from swarmlet.docker.parsing import parse_pair
+from swarmlet.docker.units import human_age
+from swarmlet.util.numerals import parse_duration
+from swarmlet.util.texts import shortened
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
+    Pairs = tuple[tuple[str, str], ...]
+
+PATH = "/swarmlet/fleet"
+COLUMNS = (
+    ("NAME", "Name"),
+    ("VERDICT", "Verdict"),
+    ("NODES", "Nodes"),
+    ("VERSION", "Version"),
+    ("LAST SEEN", "LastSeen"),
+    ("LABELS", "Labels"),
+    ("PROBLEM", "Problem"),
+)
+PAIR, DURATION = Parsed(parse_pair, "key=value"), Parsed(parse_duration, "duration")
+#: For a site that has joined to connect.
+LINK_SECONDS = 15.0
+_sites = argument("names", metavar="SITE...", nargs=-1, required=True)
+
+
+@command()
+@option(
+    "--address",
+    "addresses",
+    multiple=True,
+    required=True,
+    metavar="HOST[:PORT]",
+    help="Where sites reach this swarm's managers (default port: 7951). They try each in turn.",
+)
+@option("--listen", metavar="[ADDRESS:]PORT", help="Default: the port of the first address.")
+@pass_app
+def init(app: App, addresses: tuple[str, ...], listen: str | None) -> None:
+    """Make this swarm the hub of a fleet. On a hub, change the addresses that new tokens have.
+
+    swarmlet fleet init --address hq.example.com
+    """
+    app.client.post(f"{PATH}/init", {"Addresses": list(addresses), "Listen": listen})
+    if error := app.client.get(PATH)["Error"]:
+        raise Failure(f"the hub accepts no sites yet: {error}; choose another port with --listen")
+    emit("This swarm is the hub of a fleet.")
+    _show_token(app.client.post(f"{PATH}/token"))
+
+
+def _show_token(made: Mapping[str, str]) -> None:
+    left = human_age(parse_time(made["ExpiresAt"]) - time.time() + 30).lower()
+    emit(f"To add a site within {left}, run this on one of its managers:\n")
+    emit(f"    swarmlet fleet join {made['Token']} --name NAME")
+
+
+@command()
+@option("--ttl", type=DURATION, default="24h", help="How long it is valid (default: 24h).")
+@option("--rotate", is_flag=True, help="Revoke all earlier tokens. Sites that have joined stay.")
+@option("-q", "--quiet", is_flag=True, help="Print only the token.")
+@pass_app
+def token(app: App, ttl: int, rotate: bool, quiet: bool) -> None:
+    """Print a token with which any number of sites can join, until it expires.
+
+    swarmlet fleet token --ttl 1h
+    """
+    made = app.client.post(f"{PATH}/token", {"TTL": ttl, "Rotate": rotate})
+    if quiet:
+        emit(made["Token"])
+    else:
+        _show_token(made)
+
+
+@command()
+@option("--name", required=True, help="The name of this site in the fleet.")
+@option("--label", "labels", type=PAIR, multiple=True, help="Set a label, such as region=north.")
+@option("--view-only", is_flag=True, help="Allow the hub only to view this site.")
+@argument("token")
+@pass_app
+def join(app: App, token: str, name: str, labels: Pairs, view_only: bool) -> None:
+    """Make this swarm a site of a fleet. With - the token is read from standard input.
+
+    Without --view-only, the hub's admins are root on all nodes of this site.
+
+    swarmlet fleet join TOKEN --name shop07 --label region=north
+    """
+    token = read_password(sys.stdin.buffer, "TOKEN") if token == "-" else token
+    body = {"Token": token, "Name": name, "Labels": dict(labels), "ViewOnly": view_only}
+    app.client.post(f"{PATH}/join", body)
+    deadline = time.monotonic() + LINK_SECONDS
+    while (error := app.client.get(PATH)["Error"]) and time.monotonic() < deadline:
+        time.sleep(0.2)  # noqa: TID251 (the command line has no event loop)
+    emit(f"This swarm has joined the fleet as {name}.")
+    if error:
+        complain(f"swarmlet: it has no link to the hub yet: {error}")
+
+
+@command()
+@pass_app
+def leave(app: App) -> None:
+    """Take this site out of its fleet, or end a hub that has no sites. All services go on.
+
+    swarmlet fleet leave
+    """
+    for warning in app.client.post(f"{PATH}/leave")["Warnings"]:
+        complain(f"swarmlet: {warning}")
+    emit("This swarm has left the fleet.")
+
+
+@command()
+@argument("level", type=Choice("view", "full"), metavar="view|full")
+@pass_app
+def access(app: App, level: str) -> None:
+    """On a site: allow the hub only to view it, or give the hub's users their own roles.
+
+    swarmlet fleet access view
+    """
+    app.client.post(f"{PATH}/access", {"ViewOnly": level == "view"})
+    emit(level)
+
+
+@command()
+@pass_app
+def status(app: App) -> int:
+    """Show this swarm's part in a fleet. Exit with 1 if its link or its port does not work.
+
+    swarmlet fleet status
+    """
+    fleet = app.client.get(PATH)
+    addresses, error = ", ".join(fleet["Addresses"]), fleet["Error"]
+    if fleet["Role"] == "hub":
+        emit(f"This swarm is the hub of a fleet, at {addresses}.")
+        emit(f"It accepts no sites: {error}" if error else f"It listens at {fleet['Listen']}.")
+    elif fleet["Role"]:
+        emit(f"This swarm is the site {fleet['Name']} of the hub at {addresses}.")
+        emit(f"The hub has {'view' if fleet['ViewOnly'] else 'full'} access.")
+        emit(f"The link is down: {error}" if error else "The link is up.")
+    else:
+        emit("This swarm is not in a fleet.")
+    return int(bool(error))
+
+
+@command(help="List the sites, those with problems first.\n\nswarmlet fleet ls")
+@format_option
+@quiet_option
+@pass_app
+def ls(app: App, format_: str, quiet: bool) -> None:
+    rows = [_row(site, time.time()) for site in app.client.get(f"{PATH}/sites")]
+    show(rows, COLUMNS, format_, quiet=quiet, key="Name")
+
+
+def _row(site: Mapping[str, Any], now: float) -> dict[str, str]:
+    seen, is_silent = site["LastSeen"], site["Verdict"] == "silent"
+    ago = f"{human_age(now - parse_time(seen))} ago" if seen else "unknown"
+    problems = [one["Summary"] for one in site["Conditions"] if one["Severity"] != "note"]
+    return {
+        "Name": site["Name"],
+        "Verdict": site["Verdict"],
+        "Nodes": f"{site['ReadyNodes']}/{site['Nodes']}" if site["Nodes"] else "",
+        "Version": site["Version"],
+        "LastSeen": ago if is_silent else "now",
+        "Labels": ",".join(f"{key}={value}" for key, value in sorted(site["Labels"].items())),
+        "Problem": shortened(problems[0], 60) if problems and not is_silent else "",
+    }
+
+
+@command(help="Show sites and their last reports, as JSON.\n\nswarmlet fleet inspect shop07")
+@document_format_option
+@_sites
+@pass_app
+def inspect(app: App, names: tuple[str, ...], format_: str) -> None:
+    inspect_each(names, lambda name: app.client.get(f"{PATH}/sites/{name}"), format_)
+
+
+@command(help="Change the labels of sites.\n\nswarmlet fleet update --label-add ring=canary shop07")
+@option("--label-add", "added", type=PAIR, multiple=True, help="Set a label, such as region=north.")
+@option("--label-rm", "removed", multiple=True, metavar="KEY", help="Remove a label, by its key.")
+@_sites
+@pass_app
+def update(app: App, names: tuple[str, ...], added: Pairs, removed: tuple[str, ...]) -> None:
+    if not (added or removed):
+        raise Misuse("give --label-add or --label-rm")
+
+    def change(name: str) -> None:
+        app.client.post(
+            f"{PATH}/sites/{name}/labels", {"Add": dict(added), "Remove": list(removed)}
+        )
+        emit(name)
+
+    for_each(names, change)
+
+
+@command(help="Remove sites at once. Their services go on.\n\nswarmlet fleet rm shop07")
+@_sites
+@pass_app
+def rm(app: App, names: tuple[str, ...]) -> None:
+    def remove(name: str) -> None:
+        app.client.delete(f"{PATH}/sites/{name}")
+        emit(name)
+
+    for_each(names, remove)

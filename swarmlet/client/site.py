@@ -1,0 +1,29 @@
+"""The way to a site of a fleet, through its hub."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from swarmlet.client.sync import Client, ClientError, Unreachable
+
+if TYPE_CHECKING:
+    from _socket import socket
+    from collections.abc import Callable, Mapping
+
+
+class SiteTransport:
+    """Each connection is an upgraded one to the hub. *hub* makes a new client for it."""
+
+    headers: Mapping[str, str] = frozendict()
+
+    def __init__(self, hub: Callable[[], Client], name: str) -> None:
+        self._hub, self._name = hub, name
+
+    def connect(self) -> socket:
+        try:
+            return self._hub().upgrade(f"/swarmlet/fleet/sites/{self._name}/connect")[0]
+        except ClientError as exc:  # a refusal of the hub must not pass for one of the site
+            raise Unreachable(str(exc)) from None
+
+    def failure(self) -> str:
+        return f"the connection to site {self._name} has ended; see `swarmlet fleet ls`"

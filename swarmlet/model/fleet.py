@@ -1,0 +1,145 @@
+"""The names, addresses and join tokens of a fleet, and what a site reports. Pure."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import re
+import zlib
+from collections.abc import Mapping
+from dataclasses import field
+from ipaddress import IPv6Address
+from typing import Any, Final
+
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.streams.addresses import format_address
+from swarmlet.util.records import dataclass
+from swarmlet.util.texts import shortened
+
+PORT: Final = 7951
+ADDRESSES_MAX, LABELS_MAX = 8, 32
+#: Below the run directory: the folder of two sockets. The fleet's process serves the first. The
+#: daemon of a site serves the second, for the hub's users.
+FOLDER, PROCESS_SOCKET, TUNNEL_SOCKET = "fleet", "process.sock", "tunnel.sock"
+#: Of a report: its conditions, and the characters of each text.
+CONDITIONS_MAX, TEXT_CHARACTERS_MAX = 10, 200
+SEVERITIES: Final = "note", "warning", "critical"
+_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
+_LABEL: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]{0,62}")
+_TOKEN_PREFIX: Final = "SWLFLEET-1-"
+
+
+def check_site_name(name: str) -> str:
+    """Raises SpecError."""
+    if not _NAME.fullmatch(name):
+        raise SpecError(
+            "Name",
+            f"{name[:70]!r} is not a valid name of a site: use 1 to 63 lower-case letters, digits "
+            "and the characters . _ -, with a letter or a digit first and last",
+        )
+    return name
+
+
+def check_labels(labels: Mapping[str, str]) -> frozendict[str, str]:
+    """Raises SpecError."""
+    if len(labels) > LABELS_MAX:
+        raise SpecError("Labels", f"a site has at most {LABELS_MAX}")
+    for key, value in labels.items():
+        if not (_LABEL.fullmatch(key) and _LABEL.fullmatch(value or key)):
+            reason = "a key and a value have up to 63 letters, digits and the characters . _ / -"
+            raise SpecError("Labels", f"{f'{key}={value}'[:130]!r}: {reason}")
+    return frozendict(labels)
+
+
+def parse_address(text: str, port: int = PORT) -> tuple[str, int]:
+    """Read HOST[:PORT]; an IPv6 address has brackets. Raises SpecError."""
+    found = re.fullmatch(r"(?:\[([0-9a-fA-F:.]+)\]|([\w.-]{1,253}))(?::(\d{1,5}))?", text, re.ASCII)
+    try:
+        if not found or not 0 < int(found[3] or port) < 65_536:
+            raise ValueError
+        host = str(IPv6Address(found[1])) if found[1] else found[2].encode("idna").decode()
+    except ValueError:
+        reason = f"{text[:80]!r} is not HOST or HOST:PORT, such as hq.example.com:{PORT}"
+        raise SpecError("Addresses", reason) from None
+    return host, int(found[3] or port)
+
+
+def with_port(text: str, port: int) -> str:
+    """Raises SpecError."""
+    return format_address(parse_address(text, port))
+
+
+def fingerprint(certificate: str | bytes) -> str:
+    """Return the SHA-256 of a certificate in PEM or DER."""
+    if isinstance(certificate, str):
+        certificate = base64.b64decode(certificate.split("-----")[2])
+    return hashlib.sha256(certificate).hexdigest()
+
+
+@dataclass(frozen=True, slots=True)
+class Token:
+    """A join token. The hub stores none: it checks the signature."""
+
+    addresses: tuple[str, ...]
+    fingerprint: str  # of the hub's certificate
+    expires_at: int
+    signature: bytes = field(repr=False)
+
+    def text(self) -> str:
+        data = bytes.fromhex(self.fingerprint) + self.signature + self.expires_at.to_bytes(5)
+        data += ",".join(self.addresses).encode()
+        data += zlib.crc32(data).to_bytes(4)
+        return _TOKEN_PREFIX + base64.b32encode(data).decode().rstrip("=").lower()
+
+
+def sign_expiry(key: bytes, expires_at: int) -> bytes:
+    return hmac.digest(key, b"fleet join token %d" % expires_at, "sha256")[:16]
+
+
+def parse_token(text: str) -> Token:
+    """Raises SpecError, which never quotes *text*."""
+    text = text.strip().removeprefix("\ufeff")
+    if not text.startswith(_TOKEN_PREFIX):
+        raise SpecError("Token", "is not a token of a fleet; run `swarmlet fleet token` on the hub")
+    body = text.removeprefix(_TOKEN_PREFIX)
+    try:
+        data = base64.b32decode(body + "=" * (-len(body) % 8), casefold=True)
+        if len(data) < 58 or zlib.crc32(data[:-4]).to_bytes(4) != data[-4:]:
+            raise ValueError
+        addresses = tuple(data[53:-4].decode().split(",")[:ADDRESSES_MAX])
+    except ValueError:
+        raise SpecError("Token", "is incomplete or mistyped; copy it again") from None
+    for address in addresses:
+        parse_address(address)
+    return Token(addresses, data[:32].hex(), int.from_bytes(data[48:53]), data[32:48])
+
+
+def read_report_untrusted(document: Any) -> dict[str, Any]:
+    """Return the known fields of a site's report, short and printable. Raises SpecError.
+
+    Other fields are passed over, since a site may run a newer release.
+    """
+    fields = Fields(document)
+    conditions = [
+        {name: _plain(one.text(name)) for name in ("ID", "Severity", "Summary", "Cause")}
+        for one in fields.children("Conditions")[:CONDITIONS_MAX]
+    ]
+    verdict = fields.text("Verdict")
+    if verdict not in ("well", *SEVERITIES[1:]):
+        raise SpecError("Verdict", "is not known")
+    return {
+        "Verdict": verdict,
+        "Conditions": [one for one in conditions if one["Severity"] in SEVERITIES],
+        "Version": _plain(fields.text("Version"), 40),
+        "Nodes": fields.integer("Nodes", least=0),
+        "ReadyNodes": fields.integer("ReadyNodes", least=0),
+        "ViewOnly": fields.flag("ViewOnly"),
+    }
+
+
+def _plain(text: str, most: int = TEXT_CHARACTERS_MAX) -> str:
+    """It is shown in the terminals of the hub's users."""
+    text = shortened(text, most)
+    return text if text.isprintable() else "".join(c if c.isprintable() else " " for c in text)
