@@ -35,6 +35,7 @@ NOT_OURS = (
     "swarmlet.addons.alerts",
     "swarmlet.addons.backups",
     "swarmlet.addons.cri",
+    "swarmlet.addons.dashboard",
     "swarmlet.addons.fleet",
     "swarmlet.addons.functions",
     "swarmlet.addons.gitops",
