@@ -33,6 +33,7 @@ NAMES = {
     "vm": ("a container", "true"),
     "wasm": ("a program", "true"),
     "volumes": ("plain", "true"),
+    "dashboard": ("nothing", "true"),
 }
 
 
