@@ -97,6 +97,10 @@ class GitOps:
             work[name] = {
                 # Only so that the process looks at once when this changes.
                 "Newest": [(one.number, activity.state_of(one, now)) for one in newest],
+                "Rollback": any(
+                    one.restores is not None and one.state is DeployState.DEPLOYING
+                    for one in newest
+                ),
                 "Follow": row
                 and {
                     "Generation": row.generation,

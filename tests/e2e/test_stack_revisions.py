@@ -2,6 +2,7 @@
 
 import json
 import random
+import shutil
 import sys
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 import trio
 
 from tests.addons.gitops import gitserver
+from tests.clients import test_ssh
 from tests.e2e.cluster import swarm
 from tests.lab import eventually
 
@@ -213,3 +215,31 @@ async def test_a_bundle_carries_only_what_has_changed(tmp_path):
         await bundle(site, "load", "--deploy", update)
         await s.ask_until(site, {"own-two"})
         assert await history(site) == [f"deployed: deploy bundle of revision {n}" for n in (1, 2)]
+
+
+@pytest.mark.costly
+@pytest.mark.skipif(not test_ssh.OPENSSH.exists(), reason="scripts/test unpacks it")
+async def test_a_repository_is_followed_by_ssh(tmp_path):
+    repository, far = gitserver.Repository(tmp_path / "shop"), test_ssh.FAR
+    commit = repository.commit({"compose.yaml": compose("one"), ".env": "PASSWORD=a-"})
+    async with swarm(workers=0) as s:
+        h1 = s.first
+        await h1.run("swarmlet", "tag", "busybox", IMAGE)
+        await test_ssh.furnish(h1)
+        await h1.run("ln", "-s", shutil.which("git-upload-pack"), f"{far}/root")
+        await test_ssh.serve(h1)
+        # As an editor of Windows saves it.
+        key = h1.outside(f"{far}/user").read_text().strip().replace("\n", "\r\n")
+        await trio.Path(tmp_path / "key").write_text(key, newline="")
+
+        async def follow(server_key):
+            known = f"{h1.address} {h1.outside(f'{far}/{server_key}.pub').read_text()}"
+            words = f"--git=root@{h1.address}:{repository.folder}", f"--ssh-key={tmp_path / 'key'}"
+            return await stack(
+                h1, "follow", "shop", *words, "--known-hosts=-", stdin=known, check=False
+            )
+
+        assert "not the one of --known-hosts" in (await follow("user")).stderr
+        said = await follow("host")
+        assert commit[:12] in said.stdout, said
+        await s.ask_until(h1, {"a-one"})

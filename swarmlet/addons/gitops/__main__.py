@@ -12,7 +12,7 @@ import traceback
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from swarmlet.addons.gitops.gitsource import GitSource
 from swarmlet.addons.gitops.reconciler import Reconciler
@@ -25,24 +25,31 @@ SOURCES: Mapping[str, Callable[[Access], Source]] = frozendict(git=GitSource)
 RETRY_SECONDS, ERROR_SECONDS = 2.0, 30.0
 
 
+class Job(NamedTuple):
+    stack: str
+    is_rollback: bool
+
+
 class Workers:
-    """A thread for each stack that has work, so that a slow source holds up no other stack."""
+    """A thread for each job, so that a slow source holds up no other stack and no rollback."""
 
     def __init__(self, host: str, folder: Path) -> None:
         self._host = host
         self._folder = folder
         self._lock = threading.Lock()
-        self._work: dict[str, Any] = {}
-        self._wakers: dict[str, threading.Event] = {}  # of the threads that run
+        self._work: dict[Job, Any] = {}
+        self._wakers: dict[Job, threading.Event] = {}  # of the threads that run
 
-    def update(self, work: dict[str, Any]) -> None:
+    def update(self, stacks: dict[str, Any]) -> None:
+        work = {Job(name, False): one for name, one in stacks.items()}
+        work |= {Job(name, True): one for name, one in stacks.items() if one["Rollback"]}
         with self._lock:
             before, self._work = self._work, work
-            for name in work.keys() - self._wakers.keys():
-                self._wakers[name] = threading.Event()
-                threading.Thread(target=self._run, args=(name,), daemon=True).start()
-            for name, waker in self._wakers.items():
-                if before.get(name) != work.get(name):
+            for job in work.keys() - self._wakers.keys():
+                self._wakers[job] = threading.Event()
+                threading.Thread(target=self._run, args=(job,), daemon=True).start()
+            for job, waker in self._wakers.items():
+                if before.get(job) != work.get(job):
                     waker.set()
             self._exit_if_idle()
 
@@ -50,15 +57,15 @@ class Workers:
         if not self._wakers:
             os._exit(0)  # the main thread waits for its input
 
-    def _run(self, name: str) -> None:
+    def _run(self, job: Job) -> None:
         client, follow = Client(self._host), None
-        reconciler = Reconciler(client, name)
-        while (work := self._take(name)) is not None:
+        reconciler = Reconciler(client, job.stack)
+        while (work := self._take(job)) is not None:
             try:
-                if work["Follow"] != follow:
-                    reconciler = self._reconciler(client, name, work["Follow"])
+                if work["Follow"] != follow and not job.is_rollback:
+                    reconciler = self._reconciler(client, job.stack, work["Follow"])
                     follow = work["Follow"]
-                pause = reconciler.reconcile()
+                pause = reconciler.restore() if job.is_rollback else reconciler.reconcile()
             except ClientError as exc:
                 reconciler.report_error(str(exc))
                 pause = RETRY_SECONDS if is_temporary(exc) else ERROR_SECONDS
@@ -66,17 +73,17 @@ class Workers:
                 traceback.print_exc()
                 reconciler.report_error(f"swarmlet has failed on this: {type(exc).__name__}")
                 pause = ERROR_SECONDS
-            self._wakers[name].wait(pause)
+            self._wakers[job].wait(pause)
         client.close()
 
-    def _take(self, name: str) -> Any:
-        """Return the stack's work. If there is none, its thread has to end."""
+    def _take(self, job: Job) -> Any:
+        """Return the job's work. If there is none, its thread has to end."""
         with self._lock:
-            self._wakers[name].clear()
-            if name not in self._work:
-                del self._wakers[name]
+            self._wakers[job].clear()
+            if job not in self._work:
+                del self._wakers[job]
                 self._exit_if_idle()
-            return self._work.get(name)
+            return self._work.get(job)
 
     def _reconciler(self, client: Client, name: str, follow: Any) -> Reconciler:
         if follow is None:

@@ -57,6 +57,8 @@ LIMITED = (
 #: Git's words, and what they mean here.
 CAUSES = {
     "could not read Username": "the server asks for a token, or refuses this one",
+    "Host key verification failed": "the server's key is not the one of --known-hosts",
+    "Permission denied (publickey": "the server refuses the SSH key, or the key has a passphrase",
     "returned error: 30": "the server redirects; give the final URL, which may end with .git",
 }
 

@@ -65,30 +65,41 @@ class Reconciler:
             status = self._client.get(self._path)
         follow, id_ = status["Follow"] or {}, wanted.id if wanted else ""
         every = follow.get("Every", 0) / 1e9 or WAITING_SECONDS
-        timeout = follow.get("Timeout", 0) / 1e9 or TIMEOUT_SECONDS
         match action := decide(status, id_, self._clock()):
             case Wait(reason):
                 self._report(id_, reason, error)
                 return min(every, WAITING_SECONDS) if reason else every
             case Prefetch() | Deploy():
                 assert wanted is not None
-                return self._follow(wanted, action, status, every, timeout)
-            case Restore(number, target):
-                self._restore(number, target, timeout)
+                return self._follow(wanted, action, status, every)
+            case Restore():  # restore() does that
+                return WAITING_SECONDS
             case Abort(number, state, message):
                 self._finish(number, state, message)
             case CorrectDrift(target):
                 self._client.post(f"{self._path}/rollback", to=target)
         return 0.0
 
+    def restore(self) -> float:
+        """Carry out the stack's rollback, if it has one. Returns and raises as reconcile().
+
+        It has a thread of its own, so that a rollback does not wait for a slow download.
+        """
+        status = self._client.get(self._path)
+        if isinstance(action := decide_locally(status), Restore):
+            self._restore(action.number, action.target, _timeout_of(status))
+        return WAITING_SECONDS
+
     def _follow(
-        self, wanted: Wanted, action: Prefetch | Deploy, status: Any, every: float, timeout: float
+        self, wanted: Wanted, action: Prefetch | Deploy, status: Any, every: float
     ) -> float:
         """Return the seconds until the next round."""
         short = short_id(wanted.id)
         try:
             if wanted.id not in self._fetched:
-                self._report(wanted.id, f"the images of {short} are being fetched")
+                # An error stays while the next attempt is made, or its alert would come and go.
+                error = status["Follow"]["Error"] if status["Follow"]["Wanted"] == wanted.id else ""
+                self._report(wanted.id, f"the images of {short} are being fetched", error)
                 self._fetched = {wanted.id: self._fetch(wanted)}
                 # That may have taken beyond the window, and the source may want another by now.
                 return 0.0
@@ -96,9 +107,8 @@ class Reconciler:
             if isinstance(action, Prefetch):
                 self._report(wanted.id, action.reason, images=images_of(stack))
                 return min(every, WAITING_SECONDS)
-            self._report(wanted.id, f"{short} is being deployed")
             self._fetched = {}
-            self._deploy(wanted, stack, timeout, is_resumed=action.is_resumed)
+            self._deploy(wanted, stack, _timeout_of(status), is_resumed=action.is_resumed)
         except ClientError as exc:
             if is_temporary(exc):
                 raise
@@ -129,6 +139,7 @@ class Reconciler:
         hooks = Hooks(auth_headers=wanted.auth_headers, waiter=waiter)
         deployment = Deployment(client, stack, changes, hooks, resolve_image="never")
         deployment.prepare()
+        self._report(wanted.id, f"{short_id(wanted.id)} is being deployed")
         recording.begin()
         with suppress(ClientError):
             deployment.run(recording=recording)
@@ -171,3 +182,7 @@ class Reconciler:
     def report_error(self, error: str) -> None:
         with suppress(ClientError):
             self._report("", error=error)
+
+
+def _timeout_of(status: Any) -> float:
+    return float(status["Follow"]["Timeout"] / 1e9) if status["Follow"] else TIMEOUT_SECONDS

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.addons.gitops.decisions import Restore, decide_locally
 from swarmlet.addons.gitops.reconciler import Reconciler
 from swarmlet.addons.gitops.source import SourceError, Wanted
 from swarmlet.api.convert.network import read_network_spec, write_network_spec
@@ -95,7 +96,12 @@ class Site:
         return load_stack(json.loads(json.dumps(dump_stack(stack))))
 
     def settle(self):
-        assert any(self.reconciler.reconcile() for _ in range(10))
+        for _ in range(10):
+            self.reconciler.restore()
+            pause = self.reconciler.reconcile()
+            if pause and not isinstance(decide_locally(self.client.get(PATH)), Restore):
+                return
+        pytest.fail("it does not come to rest")
 
 
 @pytest.fixture
