@@ -63,7 +63,7 @@ STATE_ENTRIES = (
     *("lock", "node.json", "copy-of", "identity", "raft", "network", "wireguard", "detour"),
     *("agent.db", "agent.db-wal", "agent.db-shm", "agent.db-journal", "agent.db.damaged"),
     *("images", "volumes", "containers", "local", "build", "machines", "modules", "port-holders"),
-    *("superseded-by", "replicated", "packages"),
+    *("superseded-by", "replicated", "packages", "gitops"),
 )
 RUN_ENTRIES = (
     *("swarmlet.sock", "cri.sock", "zygote.sock", "zygote.lock", "zygote.log", "containers"),
