@@ -9,15 +9,19 @@ from __future__ import annotations
 import json
 import os
 import re
+import subprocess
 import time
 from functools import partial
+from pathlib import Path
 
 import pytest
 
 from tests.e2e.cluster import SERVE_NAME, STOPS_SOON, Swarm, swarm
 from tests.e2e.test_shutdown import DATABASE, ITS_STOP
+from tests.images.busybox import busybox_rootfs
 from tests.lab import Host, Lab, eventually
 from tests.lab.machine import IMAGES, MACHINE, SLOWNESS, Machine
+from tests.lab.packaged import REFUSES, ROOT, Packages
 
 pytestmark = [
     pytest.mark.level6,
@@ -94,6 +98,64 @@ async def test_a_machine_alone_serves_again_after_a_restart_and_a_power_cut() ->
         assert {limit for _, limit in again.values()} == {str(64 << 20)}
         assert await eventually(lambda: ask(lab, machine), within=TIMEOUT)
         print(f"a task ran {await seconds_until_running(machine):.1f} s after the daemon's start")
+
+
+def image_with_packages(folder: Path) -> Path:
+    """In /srv: the .deb of this tree, a broken package, a good one, and an image."""
+    packages, files = Packages(folder / "work"), folder / "site/srv"
+    options = "--quick", "--reuse", "--format=deb", f"--output={files}"
+    subprocess.run([ROOT / "scripts/package", *options], check=True)
+    Path(packages.archive("9.0", daemon=REFUSES)).move_into(files)
+    Path(packages.archive("9.1")).move_into(files)
+    busybox_rootfs(files / "busybox.tar")
+    image = folder / "site.sqfs"
+    subprocess.run(["mksquashfs", files.parent, image, "-quiet", "-noD", "-noF"], check=True)
+    return image
+
+
+@pytest.mark.skipif(os.uname().machine != MACHINE, reason="the packages are this host's")
+async def test_a_stock_debian_is_installed_upgraded_and_removed(tmp_path: Path) -> None:
+    async with Machine(alone=True, told=tell, site=image_with_packages(tmp_path)) as machine:
+
+        async def sh(script: str, check: bool = True) -> str:
+            return (await machine.run("bash", "-c", script, check=check, within=4 * TIMEOUT)).stdout
+
+        async def runs() -> list[str]:
+            version = "swarmlet info --format '{{.ServerVersion}}'"
+            return (await sh(f"{version} && swarmlet inspect -f '{{{{.State.Pid}}}}' db")).split()
+
+        await sh(
+            "rm /usr/local/bin/swarmlet && mkdir -p /var/{cache/apt/archives,lib/apt/lists}/partial"
+        )
+        await sh("! command -v python3.15 && apt install -y /srv/swarmlet_*.deb")
+        assert await sh("systemctl is-active swarmlet") == "active\n"
+        await sh("swarmlet init --advertise-addr 127.0.0.1")
+        await sh("swarmlet image import /srv/busybox.tar busybox")
+        keep = "sh -c '[ -e /data/row ] || date > /data/row; sync; exec sleep 9999'"
+        options = "--name db --restart always --stop-timeout 1 -v data:/data"
+        await sh(f"swarmlet run -d {options} busybox {keep}")
+        first, pid = await runs()
+
+        said = await sh("swarmlet upgrade /srv/9.0.tar.zst", check=False)
+        assert f"so the node went back to {first}" in said, said
+        assert await runs() == [first, pid]
+
+        await sh("swarmlet upgrade --detach --monitor 1h /srv/9.1.tar.zst")
+        daemon = "/proc/$(systemctl show -P MainPID swarmlet)/cmdline"
+        await sh(f"until grep -qs 9.1/bin {daemon}; do sleep 1; done")
+        await machine.cut_power()
+        said = await sh("until swarmlet upgrade 2>&1 | grep halted; do sleep 3; done")
+        assert "was interrupted" in said
+        version, pid = await runs()
+        assert version == first
+
+        assert "Upgraded to 9.1" in await sh("swarmlet upgrade --monitor 2s /srv/9.1.tar.zst")
+        assert await runs() == ["9.1", pid]
+        assert await sh("dpkg --verify swarmlet") == ""
+        await sh("apt purge -y swarmlet")
+        await sh("! systemctl cat swarmlet && ! pgrep -x sleep && test ! -e /opt/swarmlet")
+        assert await sh("find /usr/local -lname '/opt/*'") == ""
+        assert await sh("find /var/lib/swarmlet/volumes -name row")
 
 
 async def test_a_machine_that_is_switched_off_stops_its_containers_first() -> None:
