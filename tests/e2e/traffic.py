@@ -56,10 +56,11 @@ ASKERS = {"asker": (ASK, *PATIENT, "--mode", "global"), "writer": (WRITE, *PATIE
 
 
 @asynccontextmanager
-async def traffic(s: Swarm) -> AsyncIterator[None]:
+async def traffic(s: Swarm, *, every: float = 0.01) -> AsyncIterator[None]:
     """200 requests a second to published ports, others by name on every host, and a writer.
 
-    Afterwards no task has moved, and no request was lost.
+    Fewer if *every*, the pause of each of the two clients, is longer. Afterwards no task has moved,
+    and no request was lost.
     """
     await s.first.run("swarmlet", "network", "create", "--driver", "overlay", "shop")
     for services in (SERVERS, ASKERS):
@@ -67,7 +68,7 @@ async def traffic(s: Swarm) -> AsyncIterator[None]:
             for name, (command, *options) in services.items():
                 nursery.start_soon(partial(s.create, name, *options, command=("sh", "-c", command)))
     before = await _tasks(s)
-    clients = [Client(s.lab.door(), s.hosts, port, 0.01) for port in (ANYWHERE, ONE_PLACE)]
+    clients = [Client(s.lab.door(), s.hosts, port, every) for port in (ANYWHERE, ONE_PLACE)]
     async with trio.open_nursery() as nursery:
         for client in clients:
             nursery.start_soon(client.run)

@@ -30,10 +30,13 @@ class Systemd:
     host: Host
     pid: int  # of its PID 1, as the host sees it
 
+    def enter(self) -> list[str]:
+        """What to put before a command of the host so that this systemd is its init."""
+        return ["nsenter", f"--target={self.pid}", "--pid", "--mount", "--wd=/"]
+
     async def run(self, *argv: str, check: bool = True, stdin: str = "") -> Completed:
         """Run a command where this systemd is the init."""
-        enter = ["nsenter", f"--target={self.pid}", "--pid", "--mount", "--wd=/"]
-        return await self.host.run(*enter, *argv, check=check, stdin=stdin)
+        return await self.host.run(*self.enter(), *argv, check=check, stdin=stdin)
 
     async def show(self, unit: str, name: str) -> str:
         """A property of a unit."""
