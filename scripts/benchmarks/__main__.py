@@ -34,6 +34,7 @@ NAMES = {
     "wasm": ("a program", "true"),
     "volumes": ("plain", "true"),
     "dashboard": ("nothing", "true"),
+    "fleet": ("nothing", "true"),
 }
 
 

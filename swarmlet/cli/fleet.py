@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import time
 
-from swarmlet.cli.app import App, Failure, Misuse, complain, emit
+from swarmlet.cli.app import App, Failure, Misuse, complain, emit, progress
 from swarmlet.cli.common import (
     document_format_option,
     for_each,
@@ -13,17 +13,19 @@ from swarmlet.cli.common import (
     quiet_option,
     read_password,
 )
-from swarmlet.cli.declare import Choice, Parsed, argument, command, option, pass_app
+from swarmlet.cli.declare import Choice, File, Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import inspect_each, parse_time, show
 from swarmlet.docker.parsing import parse_pair
 from swarmlet.docker.units import human_age
 from swarmlet.util.numerals import parse_duration
 from swarmlet.util.texts import shortened
+lazy from swarmlet.files.textfiles import decode
+lazy from swarmlet.stack.compose.interpolation import read_variables
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from typing import Any
+    from typing import IO, Any
 
     Pairs = tuple[tuple[str, str], ...]
 
@@ -32,14 +34,15 @@ COLUMNS = (
     ("NAME", "Name"),
     ("VERDICT", "Verdict"),
     ("NODES", "Nodes"),
+    ("STACKS", "Stacks"),
     ("VERSION", "Version"),
     ("LAST SEEN", "LastSeen"),
     ("LABELS", "Labels"),
     ("PROBLEM", "Problem"),
 )
 PAIR, DURATION = Parsed(parse_pair, "key=value"), Parsed(parse_duration, "duration")
-#: For a site that has joined to connect.
-LINK_SECONDS = 15.0
+#: For the fleet's process to start on a small host, and to listen or connect.
+START_SECONDS = 20.0
 _sites = argument("names", metavar="SITE...", nargs=-1, required=True)
 
 
@@ -60,10 +63,18 @@ def init(app: App, addresses: tuple[str, ...], listen: str | None) -> None:
     swarmlet fleet init --address hq.example.com
     """
     app.client.post(f"{PATH}/init", {"Addresses": list(addresses), "Listen": listen})
-    if error := app.client.get(PATH)["Error"]:
-        raise Failure(f"the hub accepts no sites yet: {error}; choose another port with --listen")
+    if error := _wait_for_process(app):
+        raise Failure(f"the hub accepts no sites yet: {error}")
     emit("This swarm is the hub of a fleet.")
     _show_token(app.client.post(f"{PATH}/token"))
+
+
+def _wait_for_process(app: App) -> str:
+    """Return "" once the hub listens or the site has its link, and otherwise why not."""
+    deadline = time.monotonic() + START_SECONDS
+    while (error := app.client.get(PATH)["Error"]) and time.monotonic() < deadline:
+        time.sleep(0.2)  # noqa: TID251 (the command line has no event loop)
+    return str(error)
 
 
 def _show_token(made: Mapping[str, str]) -> None:
@@ -105,9 +116,7 @@ def join(app: App, token: str, name: str, labels: Pairs, view_only: bool) -> Non
     token = read_password(sys.stdin.buffer, "TOKEN") if token == "-" else token
     body = {"Token": token, "Name": name, "Labels": dict(labels), "ViewOnly": view_only}
     app.client.post(f"{PATH}/join", body)
-    deadline = time.monotonic() + LINK_SECONDS
-    while (error := app.client.get(PATH)["Error"]) and time.monotonic() < deadline:
-        time.sleep(0.2)  # noqa: TID251 (the command line has no event loop)
+    error = _wait_for_process(app)
     emit(f"This swarm has joined the fleet as {name}.")
     if error:
         complain(f"swarmlet: it has no link to the hub yet: {error}")
@@ -175,6 +184,11 @@ def _row(site: Mapping[str, Any], now: float) -> dict[str, str]:
         "Name": site["Name"],
         "Verdict": site["Verdict"],
         "Nodes": f"{site['ReadyNodes']}/{site['Nodes']}" if site["Nodes"] else "",
+        "Stacks": ", ".join(
+            f"{name} {one['Revision']}"
+            + ("" if one["State"] == "deployed" else f" ({one['State']})")
+            for name, one in sorted(site["Stacks"].items())
+        ),
         "Version": site["Version"],
         "LastSeen": ago if is_silent else "now",
         "Labels": ",".join(f"{key}={value}" for key, value in sorted(site["Labels"].items())),
@@ -190,22 +204,49 @@ def inspect(app: App, names: tuple[str, ...], format_: str) -> None:
     inspect_each(names, lambda name: app.client.get(f"{PATH}/sites/{name}"), format_)
 
 
-@command(help="Change the labels of sites.\n\nswarmlet fleet update --label-add ring=canary shop07")
+@command()
 @option("--label-add", "added", type=PAIR, multiple=True, help="Set a label, such as region=north.")
 @option("--label-rm", "removed", multiple=True, metavar="KEY", help="Remove a label, by its key.")
+@option("--env-add", type=PAIR, multiple=True, help="Set a variable for the site's Compose files.")
+@option("--env-file", type=File("rb"), metavar="FILE", help="Set those of a file; - is stdin.")
+@option("--env-rm", multiple=True, metavar="NAME", help="Remove a variable.")
 @_sites
 @pass_app
-def update(app: App, names: tuple[str, ...], added: Pairs, removed: tuple[str, ...]) -> None:
-    if not (added or removed):
-        raise Misuse("give --label-add or --label-rm")
+def update(
+    app: App,
+    names: tuple[str, ...],
+    added: Pairs,
+    removed: tuple[str, ...],
+    env_add: Pairs,
+    env_file: IO[bytes] | None,
+    env_rm: tuple[str, ...],
+) -> None:
+    """Change the labels and variables of sites. They deploy what follows from that at once.
+
+    Give secrets with --env-file: other users of this host can read a command line.
+
+    swarmlet fleet update --label-add ring=canary --env-file shop07.env shop07
+    """
+    variables = (_read_variables(env_file) if env_file else {}) | dict(env_add)
+    changes = {"variables": (variables, env_rm), "labels": (dict(added), removed)}
+    if not any(map(any, changes.values())):
+        raise Misuse("give a label or a variable to add or remove")
 
     def change(name: str) -> None:
-        app.client.post(
-            f"{PATH}/sites/{name}/labels", {"Add": dict(added), "Remove": list(removed)}
-        )
+        for kind, (add, remove) in changes.items():
+            if add or remove:
+                app.client.post(f"{PATH}/sites/{name}/{kind}", {"Add": add, "Remove": list(remove)})
         emit(name)
 
     for_each(names, change)
+
+
+def _read_variables(file: IO[bytes]) -> dict[str, str]:
+    """As Compose reads `.env`."""
+    try:
+        return dict(read_variables(decode(file.read(1 << 20)), {}, {}, progress, lambda *_: None))
+    except ValueError as exc:
+        raise Failure(f"--env-file: {exc}") from None
 
 
 @command(help="Remove sites at once. Their services go on.\n\nswarmlet fleet rm shop07")

@@ -33,7 +33,7 @@ _no_build = option(
 )
 
 
-def _files_options[F: Callable[..., Any]](function: F) -> F:
+def files_options[F: Callable[..., Any]](function: F) -> F:
     function = option(
         "--profile", "profiles", multiple=True, help="Include the services of this profile."
     )(function)
@@ -46,7 +46,7 @@ def _files_options[F: Callable[..., Any]](function: F) -> F:
 
 
 @command()
-@_files_options
+@files_options
 @option("--plan", is_flag=True, help="Only show what would change.")
 @option(
     "--prune",
@@ -82,7 +82,7 @@ def deploy(
 
 
 @command()
-@_files_options
+@files_options
 @option("--prune", is_flag=True, help="Show what --prune would remove, too.")
 @_no_build
 @add_options(*IMAGE_OPTIONS)
@@ -110,7 +110,7 @@ def diff(
 
 
 @command()
-@_files_options
+@files_options
 @option("--skip-interpolation", is_flag=True, help="Leave the variables as they are written.")
 def config(
     files: tuple[str, ...],
@@ -153,10 +153,10 @@ def _read(
 def _sources(env_files: tuple[str, ...], name: str = "", *, fills: bool = True) -> Sources:
     variables = {**os.environ, **({PROJECT_NAME: name} if name else {})}
     # A file is read more than once, and may be standard input.
-    return Sources(cache(_read_file), variables, os.getcwd(), fills, env_files)
+    return Sources(cache(read_compose_file), variables, os.getcwd(), fills, env_files)
 
 
-def _read_file(path: str) -> bytes:
+def read_compose_file(path: str) -> bytes:
     return read_content(path) if path == STDIN else read_file(path)
 
 

@@ -378,7 +378,8 @@ class Assignments:
     @cached_property
     def _images(self) -> Mapping[str, str]:
         state, unended = self._state, self.roster.unended
-        tables = Table.SERVICE, Table.REVISION, Table.STACK_REVISION, Table.FOLLOWED_STACK
+        stacks = Table.STACK_REVISION, Table.FOLLOWED_STACK, Table.FLEET_REVISION
+        tables = Table.SERVICE, Table.REVISION, *stacks
         source = unended, *map(state.tables.get, tables)
         return self._made.find("images", source, lambda: (images_of(state, unended), True))
 

@@ -29,6 +29,8 @@ def check_no_sites(state: ClusterState) -> None:
     """Raises Conflicting."""
     if state.rows(Table.FLEET_SITE):
         raise Conflicting("this hub still has sites; remove them with `swarmlet fleet rm` first")
+    if state.rows(Table.ROLLOUT):
+        raise Conflicting("this hub still has stacks; remove them with `swarmlet fleet rollout rm`")
 
 
 def admit_site(state: ClusterState, asked: FleetSite, current: FleetSite | None) -> FleetSite:

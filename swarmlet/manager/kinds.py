@@ -100,7 +100,6 @@ KINDS: Final[frozendict[Table, Kind]] = frozendict(
             admit=lambda put, asked, current: fleet.admit(
                 _admit_if_current(put, asked, current), current
             ),
-            release=lambda state, delete, row: fleet.check_no_sites(state),
         ),
         Table.FLEET_SITE: Kind(
             is_named=False,

@@ -302,6 +302,8 @@ def kept_images(state: ClusterState) -> Iterator[str]:
         yield from revision.images
     for follow in state.rows(Table.FOLLOWED_STACK).values():
         yield from follow.images
+    for given in state.rows(Table.FLEET_REVISION).values():  # a hub keeps them for its sites
+        yield from given.images.values()
 
 
 def payloads_to_restore(state: ClusterState) -> set[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import hmac
+import json
 import re
 import zlib
 from collections.abc import Mapping
@@ -26,6 +27,13 @@ FOLDER, PROCESS_SOCKET, TUNNEL_SOCKET = "fleet", "process.sock", "tunnel.sock"
 #: Of a report: its conditions, and the characters of each text.
 CONDITIONS_MAX, TEXT_CHARACTERS_MAX = 10, 200
 SEVERITIES: Final = "note", "warning", "critical"
+#: The kind of source of a stack that a site has from its hub, and the words of its one error that
+#: does not count as a failure.
+SOURCE, IMAGES_MISSING = "fleet", "its images have not arrived yet"
+STACKS_MAX: Final = 16
+#: Together they fit into the settings of a followed stack.
+PROJECT_CHARACTERS_MAX, VARIABLES_CHARACTERS_MAX = 96 << 10, 16 << 10
+STACK_STATES: Final = "deploying", "deployed", "unhealthy", "failed"
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
 _LABEL: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]{0,62}")
 _TOKEN_PREFIX: Final = "SWLFLEET-1-"
@@ -42,8 +50,10 @@ def check_site_name(name: str) -> str:
     return name
 
 
-def check_labels(labels: Mapping[str, str]) -> frozendict[str, str]:
+def check_labels(labels: Mapping[str, str], *, is_selector: bool = False) -> frozendict[str, str]:
     """Raises SpecError."""
+    if "name" in labels and not is_selector:
+        raise SpecError("Labels", "the key `name` stands for the name of the site")
     if len(labels) > LABELS_MAX:
         raise SpecError("Labels", f"a site has at most {LABELS_MAX}")
     for key, value in labels.items():
@@ -51,6 +61,32 @@ def check_labels(labels: Mapping[str, str]) -> frozendict[str, str]:
             reason = "a key and a value have up to 63 letters, digits and the characters . _ / -"
             raise SpecError("Labels", f"{f'{key}={value}'[:130]!r}: {reason}")
     return frozendict(labels)
+
+
+def check_variables(variables: Mapping[str, str]) -> frozendict[str, str]:
+    """Raises SpecError, which quotes neither a name nor a value: either may be a secret."""
+    if not all(re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]{0,127}", name) for name in variables):
+        raise SpecError("Variables", "a name has letters, digits and _, and no digit first")
+    if len(json.dumps(dict(variables))) > VARIABLES_CHARACTERS_MAX:
+        raise SpecError("Variables", f"a site has at most {VARIABLES_CHARACTERS_MAX >> 10} KB")
+    return frozendict(variables)
+
+
+def order_id(revision: int, serial: int, variables_serial: int) -> str:
+    """What a site calls the stack that it is to run. The same ID always means the same stack."""
+    return f"{revision}.{serial}.{variables_serial}"
+
+
+def parse_order_id(text: str) -> tuple[int, ...]:
+    """Return the arguments of order_id(). Raises SpecError."""
+    if not re.fullmatch(r"([0-9]{1,19}\.){2}[0-9]{1,19}", text):
+        raise SpecError("ID", "is not that of an order")
+    return tuple(map(int, text.split(".")))
+
+
+def check_order(settings: Mapping[str, str], credentials: Mapping[str, str]) -> None:
+    """Check a followed stack whose source is the hub. Raises SpecError."""
+    parse_order_id(settings.get("ID", ""))
 
 
 def parse_address(text: str, port: int = PORT) -> tuple[str, int]:
@@ -127,6 +163,7 @@ def read_report_untrusted(document: Any) -> dict[str, Any]:
         for one in fields.children("Conditions")[:CONDITIONS_MAX]
     ]
     verdict = fields.text("Verdict")
+    stacks = list(fields.field("Stacks").members().items())[:STACKS_MAX]
     if verdict not in ("well", *SEVERITIES[1:]):
         raise SpecError("Verdict", "is not known")
     return {
@@ -136,6 +173,19 @@ def read_report_untrusted(document: Any) -> dict[str, Any]:
         "Nodes": fields.integer("Nodes", least=0),
         "ReadyNodes": fields.integer("ReadyNodes", least=0),
         "ViewOnly": fields.flag("ViewOnly"),
+        "Stacks": {_plain(name, 63): _read_stack(Fields(one.value)) for name, one in stacks},
+    }
+
+
+def _read_stack(fields: Fields) -> dict[str, Any]:
+    id_, state = fields.text("ID"), fields.text("State")
+    number, serial, _ = parse_order_id(id_)
+    return {
+        "ID": id_,
+        "Revision": number,
+        "Serial": serial,
+        "State": state if state in STACK_STATES else "deploying",
+        "Message": _plain(fields.text("Message")),
     }
 
 

@@ -69,6 +69,8 @@ class Table(enum.StrEnum):
     UPGRADE = "upgrade"
     FLEET = "fleet"
     FLEET_SITE = "fleet_site"
+    FLEET_REVISION = "fleet_revision"
+    ROLLOUT = "rollout"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -90,6 +92,8 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.UPGRADE: 25,
     Table.FLEET: 25,
     Table.FLEET_SITE: 25,
+    Table.FLEET_REVISION: 25,
+    Table.ROLLOUT: 25,
 }
 
 
@@ -851,6 +855,63 @@ class FleetSite:
     updated_at: float = 0.0
     certificate: str = ""  # PEM; the only one that the hub accepts for this name
     labels: Mapping[str, str] = frozendict()
+    #: For its Compose files. They may be secrets.
+    variables: Mapping[str, str] = field(default=frozendict(), repr=False)
+    variables_serial: int = 0  # the index of the log at which they were last changed
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FleetRevision:
+    """A Compose project that the hub gives to sites (manager/rollouts.py)."""
+
+    table: ClassVar[Table] = Table.FLEET_REVISION
+
+    id: str  # STACK/NUMBER
+    stack: str
+    number: int = 0
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    selector: Mapping[str, str] = frozendict()  # the labels that a site must have
+    project: str = field(default="", repr=False)  # packed by addons/fleet/project.py
+    images: Mapping[str, str] = frozendict()  # each name in the files, and it with its digest
+    timeout: float = 0.0  # seconds for a site's services to converge
+    bandwidth: int = 0  # bytes a second for each site's images; 0: any number
+    serial: int = 0
+    is_complete: bool = False  # its rollout is, so each site that it selects gets it
+    withdrawn: int = 0  # the serial number of its rollback
+
+
+class RolloutPhase(enum.StrEnum):
+    ROLLING = "rolling"
+    PAUSED = "paused"
+    HALTED = "halted"
+    COMPLETE = "complete"
+    ROLLED_BACK = "rolled back"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rollout:
+    """That of the newest FleetRevision of a stack."""
+
+    table: ClassVar[Table] = Table.ROLLOUT
+
+    id: str  # the stack's name
+    number: int = 0  # of the revision
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    serial: int = 0  # rises when it is resumed after a failure, so that sites try again
+    waves: tuple[str, ...] = ()
+    soak: float = 0.0
+    phase: RolloutPhase = RolloutPhase.ROLLING
+    message: str = ""  # why it has halted
+    admitted: tuple[str, ...] = ()  # the sites that were given the revision, in that order
+    wave: int = 0
+    wave_start: int = 0  # where its sites begin among the admitted
+    has_substitute: bool = False  # one was admitted since all its sites had gone offline
+    #: Sites that have failed or are skipped, each with the serial number of its way back.
+    reverted: Mapping[str, int] = frozendict()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -1060,5 +1121,7 @@ Object: TypeAlias = (
     | Alert
     | Fleet
     | FleetSite
+    | FleetRevision
+    | Rollout
     | Upgrade
 )

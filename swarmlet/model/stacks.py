@@ -9,6 +9,7 @@ from typing import Final
 lazy from zoneinfo import ZoneInfo
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.model.fleet import check_order
 from swarmlet.model.gitsource import check_git
 
 #: Seconds between two heartbeats of a deployment, and without one until it counts as interrupted.
@@ -20,7 +21,7 @@ FOLLOWED_MAX: Final = 32
 SETTINGS_BYTES_MAX: Final = 128 << 10
 #: For each kind of source, what checks its settings and its credentials.
 SOURCES: Mapping[str, Callable[[Mapping[str, str], Mapping[str, str]], None]] = frozendict(
-    git=check_git
+    git=check_git, fleet=check_order
 )
 EVERY_MIN, EVERY_MAX = 1.0, 86400.0
 _WINDOW: Final = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])-([01]?[0-9]|2[0-4]):([0-5][0-9])")

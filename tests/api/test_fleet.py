@@ -1,7 +1,10 @@
 """The hub's process with the API of a fake cluster, and sites that dial it over loopback."""
 
 import base64
+import io
+import json
 import socket
+import tarfile
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
@@ -11,6 +14,7 @@ import trio
 
 from swarmlet.addons.fleet import greeting, hub
 from swarmlet.addons.fleet.multiplexer import Multiplexer
+from swarmlet.addons.fleet.orders import Orders
 from swarmlet.client.sync import Refused, target_of
 from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.http.exchange import Response
@@ -56,7 +60,7 @@ class Fleet:
         def accept(channel, headers):
             if headers[":path"] == "/reports":
                 self.nursery.start_soon(greeting.send, channel, report)
-            else:
+            elif headers[":path"] == "/api":
                 self.nursery.start_soon(serve_stream, channel, partial(respond, headers["caller"]))
 
         async def run():
@@ -215,3 +219,50 @@ async def test_wrong_input_is_named_and_a_token_is_never_quoted(fleet):
         with pytest.raises(Refused, match=said) as refusal:
             await fleet.ask("POST", f"{PATH}/{path}", body)
         assert token[20:40] not in str(refusal.value)
+
+
+async def test_a_site_gets_only_its_own_variables_and_the_blobs_of_its_own_images(fleet):
+    store, blobs = fleet.api.fake.nodes[H1].images, {}
+    for name in "ab":
+        await fleet.join(name)
+        await fleet.ask(
+            "POST", f"{PATH}/sites/{name}/variables", {"Add": {"KEY": f"s3cret-{name}"}}
+        )
+        await store.import_rootfs(archive_of(name), reference=f"{name}:1")
+        blobs[name] = store.resolve(f"{name}:1").content[-1]
+    await fleet.link(await fleet.join("c"))
+    await fleet.wait_for(a="silent", b="silent", c="well")
+    body = {"Project": "x", "Images": ["a:1"], "Selector": {"name": "a"}}
+    await fleet.ask("POST", f"{PATH}/stacks/shop", body)
+
+    async def fetch(site, image, offset=0):
+        path = f"{PATH}/sites/{site}/blobs/{blobs[image].digest}?offset={offset}"
+        return await fleet.api.call("GET", path)
+
+    assert (await fetch("a", "a")).status == 404, "its wave has not begun"
+    cluster = fleet.api.fake.cluster
+    draft = Draft(cluster.state)
+    draft.put(replace(cluster.state.rows("rollout")["shop"], admitted=("a",)))
+    cluster.commit(draft)
+    line, _, rest = (await fetch("a", "a", 10)).text.partition(b"\n")
+    assert (json.loads(line), len(rest)) == ([blobs["a"].size, 10], blobs["a"].size - 10)
+    assert [(await fetch(*one)).status for one in ("ab", "ba", "ca", "xa")] == [404] * 4
+
+    orders = Orders(fleet)
+    await orders.load()
+    report = {"ViewOnly": False, "Stacks": {}}
+    assert orders.message_for("a", report)["Variables"] == {"KEY": "s3cret-a"}
+    assert orders.message_for("b", report) == {"Stacks": [], "Orders": {}, "Variables": {}}
+    assert orders.message_for("a", report | {"ViewOnly": True}) is None
+    gated = Gated(fleet.api)
+    token = await gated.add("otto", "operator")
+    assert (await gated.ask(token, "GET", f"{PATH}/orders")).status == 403
+    for path in f"{PATH}/sites", f"{PATH}/stacks", "/swarmlet/history":
+        assert "s3cret" not in repr(await fleet.ask("GET", path))
+
+
+async def archive_of(name):
+    file = io.BytesIO()
+    with tarfile.open(fileobj=file, mode="w") as archive:
+        archive.addfile(tarfile.TarInfo(name))
+    yield file.getvalue()

@@ -4,6 +4,9 @@
     hub.py          on the hub's leader: accepts sites, and keeps their reports in memory
     listening.py    the hub's port; its other managers pass connections on to the leader
     site.py         on a site's leader: dials the hub, reports, and serves the hub's tunnels
+    orders.py       on the hub: sends each site its orders and blobs, and keeps rollouts going
+    stacks.py       on a site: stores the orders as followed stacks, and tells how far they are
+    project.py      the files of a Compose project, which each site translates for itself
     greeting.py     TLS, and the one request and answer with which a connection begins
     multiplexer.py  many byte streams over that connection, as HTTP/2 streams
 

@@ -4,7 +4,7 @@
     {"Action": "leave"}, with the site's certificate           {}
     {"Action": "link"}, with the site's certificate            {}, and then HTTP/2
 
-A refusal is {"Error"}. A message is JSON after its length in two bytes, and so is a report.
+A refusal is {"Error"}. A message is JSON after its length in four bytes. So are reports and orders.
 """
 
 from __future__ import annotations
@@ -40,12 +40,14 @@ class Rejected(Exception):
 
 async def send(stream: trio.abc.SendStream, document: Mapping[str, Any]) -> None:
     data = as_json(document)
-    await stream.send_all(len(data).to_bytes(2) + data)
+    await stream.send_all(len(data).to_bytes(4) + data)
 
 
-async def receive(stream: trio.abc.ReceiveStream) -> dict[str, Any]:
+async def receive(stream: trio.abc.ReceiveStream, bytes_max: int = 1 << 17) -> dict[str, Any]:
     """Read one message, and not a byte more. Raises trio.BrokenResourceError."""
-    data = await _receive_exactly(stream, int.from_bytes(await _receive_exactly(stream, 2)))
+    if (size := int.from_bytes(await _receive_exactly(stream, 4))) > bytes_max:
+        raise trio.BrokenResourceError("the message is too long")
+    data = await _receive_exactly(stream, size)
     try:
         if isinstance(document := parse_json(data), dict):
             return document

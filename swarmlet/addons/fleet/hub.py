@@ -1,6 +1,6 @@
 """Accepts the links of sites, and keeps what they report. It serves the daemon at a Unix socket:
 
-GET /state                  {"Error", "Sites": {NAME: {"Connected", "SilentSeconds", "Report"}}}
+GET /state                  {"Error", "Uptime", "Sites"}; Site.state() says what a site has
 POST /sites/NAME            upgrades to a connection to that site's API, for ?user= with ?role=
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 from dataclasses import field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,8 @@ import trio
 
 from swarmlet.addons.fleet import greeting
 from swarmlet.addons.fleet.listening import Listener
-from swarmlet.addons.fleet.multiplexer import Multiplexer
+from swarmlet.addons.fleet.multiplexer import Channel, Multiplexer
+from swarmlet.addons.fleet.orders import LatestReport, Orders
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError, Refused
 from swarmlet.fields.errors import SpecError
@@ -51,7 +53,7 @@ class Site:
     name: str
     links: dict[Multiplexer, trio.CancelScope] = field(default_factory=dict)
     #: By link, in the order in which they came.
-    reports: dict[Multiplexer, dict[str, Any]] = field(default_factory=dict)
+    reports: dict[Multiplexer, LatestReport] = field(default_factory=dict)
     #: Of the last link that has ended.
     last_report: dict[str, Any] | None = None
     heard_at: float | None = None
@@ -60,7 +62,8 @@ class Site:
         """The one that has reported last. A manager that is cut off from a leader comes second."""
 
         def has_leader(link: Multiplexer) -> bool:
-            return all(one["ID"] != "no-leader" for one in self.reports[link]["Conditions"])
+            conditions = self.reports[link].report["Conditions"]
+            return all(one["ID"] != "no-leader" for one in conditions)
 
         return max(reversed(self.reports), key=has_leader, default=None)
 
@@ -70,13 +73,14 @@ class Site:
         return {
             "Connected": best is not None,
             "SilentSeconds": None if heard_at is None else trio.current_time() - heard_at,
-            "Report": self.reports[best] if best else self.last_report,
+            "Report": self.reports[best].report if best else self.last_report,
+            "HealthySeconds": self.reports[best].healthy_seconds() if best else {},
         }
 
 
 class Hub:
     def __init__(self, daemon: Daemon, credentials: dict[str, Any]) -> None:
-        self._daemon = daemon
+        self._daemon, self._orders, self._started_at = daemon, Orders(daemon), trio.current_time()
         self._context = greeting.hub_context(credentials["Certificate"], credentials["Key"])
         self._listener = Listener(credentials["Listen"], self._serve)
         self._sites: dict[str, Site] = {}  # by the fingerprints of their certificates
@@ -90,6 +94,7 @@ class Hub:
             nursery.start_soon(serve_unix, folder / PROCESS_SOCKET, self._respond)
             nursery.start_soon(self._listener.run)
             nursery.start_soon(self._follow_sites)
+            nursery.start_soon(self._orders.advance)
 
     # The list of sites.
 
@@ -98,10 +103,11 @@ class Hub:
         while True:
             try:
                 found = await self._daemon.ask(
-                    "GET", "/swarmlet/watch", kind="fleet_site", since=cursor
+                    "GET", "/swarmlet/watch", kind=("fleet_site", "rollout"), since=cursor
                 )
                 if found["Cursor"] != cursor:
                     await self._load_sites()
+                    await self._orders.load()
                 cursor = found["Cursor"]
             except ClientError:
                 await trio.sleep(RETRY_SECONDS)
@@ -163,23 +169,33 @@ class Hub:
             old.cancel()
         with trio.CancelScope() as site.links[link]:
             try:
-                await wait_any([link.run, lambda: self._read_reports(site, link)])
+                channel, latest = link.open("/reports"), LatestReport()
+                await wait_any(
+                    [
+                        link.run,
+                        partial(self._read_reports, site, link, channel, latest),
+                        partial(self._orders.send, site.name, channel, latest),
+                        partial(self._orders.serve_blobs, site.name, link),
+                    ]
+                )
             finally:
                 del site.links[link]
-                site.last_report = site.reports.pop(link, site.last_report)
+                if last := site.reports.pop(link, None):
+                    site.last_report = last.report
                 site.heard_at = max(link.heard_at, site.heard_at or link.heard_at)
 
-    async def _read_reports(self, site: Site, link: Multiplexer) -> None:
+    async def _read_reports(
+        self, site: Site, link: Multiplexer, channel: Channel, latest: LatestReport
+    ) -> None:
         with suppress(trio.BrokenResourceError):
-            reports = link.open("/reports")
             while True:
                 try:
-                    report = read_report_untrusted(await greeting.receive(reports))
+                    latest.take(read_report_untrusted(await greeting.receive(channel)))
                 except SpecError as exc:
                     logger.warning("report refused site=%s reason=%r", site.name, str(exc)[:200])
                     return
                 site.reports.pop(link, None)
-                site.reports[link] = report
+                site.reports[link] = latest
                 await trio.sleep(REPORT_SECONDS)
 
     # What the daemon asks.
@@ -187,7 +203,8 @@ class Hub:
     async def _respond(self, request: Request) -> Answer:
         if request.path == "/state":
             sites = {site.name: site.state() for site in self._sites.values()}
-            return json_response({"Error": self._listener.error, "Sites": sites})
+            uptime = trio.current_time() - self._started_at
+            return json_response({"Error": self._listener.error, "Uptime": uptime, "Sites": sites})
         name = request.path.removeprefix("/sites/")
         site = next((one for one in self._sites.values() if one.name == name), None)
         if site is None or (link := site.best_link()) is None:

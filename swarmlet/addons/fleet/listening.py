@@ -35,7 +35,7 @@ class Listener:
             except OSError as exc:
                 if not self.error:
                     logger.error("cannot listen address=%s reason=%s", self._listen, exc)
-                self.error = f"{self._listen} cannot be listened on: {exc.strerror}"
+                self.error = f"{self._listen} cannot be listened on: {exc.strerror}; see --listen"
             await trio.sleep(RETRY_SECONDS)
         self.error = ""
         await trio.serve_listeners(self._serve_one, listeners)

@@ -1,6 +1,7 @@
 """Keeps a site's link to its hub. It serves the daemon at a Unix socket:
 
 GET /state    {"Error"}, which is empty while the link is up
+GET /blobs/DIGEST?offset=    as the hub's daemon answers it (api/fleet/images.py)
 """
 
 from __future__ import annotations
@@ -8,6 +9,8 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,13 +19,15 @@ import trio
 from swarmlet import VERSION
 from swarmlet.addons.fleet import greeting
 from swarmlet.addons.fleet.multiplexer import Channel, Multiplexer
+from swarmlet.addons.fleet.stacks import Stacks
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError
-from swarmlet.http.exchange import Answer, Request, json_response
+from swarmlet.http.exchange import Answer, ApiError, Request, Send, Streamed, json_response
 from swarmlet.http.listeners import serve_unix
 from swarmlet.http.serving import contained
 from swarmlet.model.fleet import PROCESS_SOCKET, TUNNEL_SOCKET, read_report_untrusted
 from swarmlet.streams.splice import splice
+from swarmlet.util.waiting import Notifier, wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -31,8 +36,11 @@ BACKOFF_MIN, BACKOFF_MAX = 1.0, 30.0
 #: The pause after the hub has refused this site. A handshake takes some kilobytes.
 REJECTED_SECONDS = 300.0
 #: Between two looks at the site's status. Only a change is sent.
-LOOK_SECONDS = 5.0
+LOOK_SECONDS, BUSY_LOOK_SECONDS = 5.0, 1.0
 STATUS_SECONDS = 30.0
+#: For the stream on which the hub takes the next request for a blob.
+OFFER_SECONDS = 20.0
+ORDERS_BYTES_MAX = 4 << 20
 
 
 def dialer_of(credentials: Mapping[str, Any]) -> greeting.Dialer:
@@ -45,6 +53,9 @@ class Agent:
         self._daemon, self._dialer = daemon, dialer_of(credentials)
         self._view_only = credentials["ViewOnly"]
         self._error = "it is connecting"
+        self._stacks = Stacks(daemon, credentials["Name"])
+        self._offer, self._offered = trio.open_memory_channel[tuple[Channel, trio.Event]](0)
+        self._ordered = Notifier()
 
     async def run(self, folder: Path) -> None:
         async with trio.open_nursery() as nursery:
@@ -75,7 +86,29 @@ class Agent:
         self._error = error
 
     async def _respond(self, request: Request) -> Answer:
-        return json_response({"Error": self._error})
+        if request.path == "/state":
+            return json_response({"Error": self._error})
+        with trio.move_on_after(0 if self._error else OFFER_SECONDS):
+            channel, done = await self._offered.receive()
+            return await self._fetch_blob(request, channel, done)
+        raise ApiError(502, self._error or "the link to the hub is busy")
+
+    async def _fetch_blob(self, request: Request, channel: Channel, done: trio.Event) -> Answer:
+        async def produce(send: Send) -> None:
+            digest, offset = request.path.removeprefix("/blobs/"), request.query.number("offset", 0)
+            try:
+                await greeting.send(channel, {"Digest": digest, "Offset": offset})
+                if error := (await greeting.receive(channel)).get("Error"):
+                    raise ApiError(404, error)
+                async for piece in channel:
+                    await send(bytes(piece))
+            except trio.BrokenResourceError:
+                raise ApiError(502, "the link to the hub broke") from None
+
+        async def close() -> None:
+            done.set()
+
+        return Streamed(200, produce, close=close, may_refuse=True)
 
     async def _link(self, stream: trio.abc.Stream, folder: Path) -> None:
         try:
@@ -94,7 +127,11 @@ class Agent:
             async with channel:
                 match headers[":path"]:
                     case "/reports":
-                        await self._send_reports(channel)
+                        works = self._send_reports, self._receive_orders
+                        await wait_any(partial(work, channel) for work in works)
+                    case "/blobs":
+                        await self._offer.send((channel, done := trio.Event()))
+                        await done.wait()
                     case "/api":
                         async with await trio.open_unix_socket(folder / TUNNEL_SOCKET) as api:
                             await api.send_all(f"{headers['caller']}\n".encode())
@@ -104,16 +141,31 @@ class Agent:
     async def _send_reports(self, channel: Channel) -> None:
         sent = None
         while True:
+            rung = self._ordered.rung
             if (report := await self._report()) != sent:
                 await greeting.send(channel, sent := report)
-            await trio.sleep(LOOK_SECONDS)
+            is_busy = any(one["State"] == "deploying" for one in report["Stacks"].values())
+            with trio.move_on_after(BUSY_LOOK_SECONDS if is_busy else LOOK_SECONDS):
+                await self._ordered.wait_beyond(rung)
+
+    async def _receive_orders(self, channel: Channel) -> None:
+        while True:
+            message = await greeting.receive(channel, ORDERS_BYTES_MAX)
+            if not self._view_only:
+                self._stacks.message = message
+                self._ordered.ring()
 
     async def _report(self) -> dict[str, Any]:
+        follows, stacks = {}, {}
+        with trio.move_on_after(STATUS_SECONDS), suppress(ClientError):  # the status says why
+            follows = await self._stacks.update()
         try:
             status = await self._daemon.ask("GET", "/swarmlet/status", seconds=STATUS_SECONDS)
+            if status["Source"] == "leader":  # no other knows whether they are healthy
+                stacks = self._stacks.report(follows, status["Conditions"])
         except ClientError as exc:
             summary = "the daemon of the manager with the link does not answer"
             lost = {"ID": "no-daemon", "Severity": "critical", "Summary": summary}
             status = {"Verdict": "critical", "Conditions": [lost | {"Cause": str(exc)}]}
-        own = {"Version": VERSION, "ViewOnly": self._view_only}
+        own = {"Version": VERSION, "ViewOnly": self._view_only, "Stacks": stacks}
         return read_report_untrusted(status | (status.get("Overview") or {}) | own)

@@ -6,6 +6,7 @@ The leader starts this process while a stack is followed or is to be rolled back
     decisions.py   pure: what to do next, from the stack's status and what the source wants
     reconciler.py  one round for one stack: asks, decides, acts, and reports to the leader
     gitsource.py   a git repository as a source; git.py runs git
+    fleetsource.py the hub of a fleet as a source
     __main__.py    a thread for each stack and each rollback; SOURCES has the kinds of sources
 
 To add a kind of source

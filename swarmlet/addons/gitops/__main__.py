@@ -14,13 +14,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from swarmlet.addons.gitops.fleetsource import FleetSource
 from swarmlet.addons.gitops.gitsource import GitSource
 from swarmlet.addons.gitops.reconciler import Reconciler
 from swarmlet.addons.gitops.source import Access, Source
 from swarmlet.client.sync import Client, ClientError
 from swarmlet.stack.waiting import is_temporary
 
-SOURCES: Mapping[str, Callable[[Access], Source]] = frozendict(git=GitSource)
+SOURCES: Mapping[str, Callable[[Access], Source]] = frozendict(git=GitSource, fleet=FleetSource)
 #: Seconds until the next round after the leader was away, and after any other error.
 RETRY_SECONDS, ERROR_SECONDS = 2.0, 30.0
 

@@ -34,6 +34,7 @@ from swarmlet.model import (
     Node,
     Proxy,
     ReplicatedVolume,
+    Rollout,
     Secret,
     Service,
     UpdatePhase,
@@ -92,7 +93,10 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             settings = {"Addresses": list(row.addresses), "ViewOnly": row.view_only}
             return row.site or "hub", settings | {"JoinTokens": _Hidden(row.token_key)}
         case FleetSite():
-            return row.id, {"Labels": dict(row.labels)}
+            variables = {name: _Hidden(value) for name, value in row.variables.items()}
+            return row.id, {"Labels": dict(row.labels), "Variables": variables}
+        case Rollout():
+            return row.id, {"Revision": row.number, "Phase": str(row.phase)}
         case FloatingIp():
             return row.id, {}
         case JoinToken() | Invitation():

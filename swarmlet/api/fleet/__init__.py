@@ -2,6 +2,10 @@
 
     routes.py      founding, joining and leaving a fleet, its tokens, and the list of sites
     tunnels.py     the API of a site, through the hub
+    deployments.py the stacks that the hub gives to its sites; manager/rollouts.py has the rules
+    progress.py    how far each site is with a rollout                                   (pure)
+    images.py      images on their way from the hub to a site
+    records.py     finds the fleet's record for a call
     process.py     asks the fleet's process on this node
     conditions.py  what `swarmlet status` says about the fleet                           (pure)
 

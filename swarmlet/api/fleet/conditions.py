@@ -8,9 +8,9 @@ from typing import Any
 from swarmlet.api.monitoring.site import Condition, Severity
 from swarmlet.docker.times import timestamp
 from swarmlet.manager.view import View
-from swarmlet.model import Fleet, FleetSite, Table
+from swarmlet.model import Fleet, FleetSite, RolloutPhase, Table
 
-_NO_REPORT = frozendict(Conditions=(), Version="", Nodes=0, ReadyNodes=0, ViewOnly=False)
+_NO_REPORT = frozendict(Conditions=(), Version="", Nodes=0, ReadyNodes=0, ViewOnly=False, Stacks={})
 #: The order of a list: sites with problems come first.
 VERDICTS = "critical", "silent", "warning", "well"
 
@@ -22,6 +22,7 @@ def write_site(site: FleetSite, process: Mapping[str, Any], now: float) -> dict[
     return {
         "Name": site.id,
         "Labels": dict(site.labels),
+        "Variables": sorted(site.variables),
         "CreatedAt": timestamp(site.created_at),
         **report,
         "Verdict": report["Verdict"] if link.get("Connected") else "silent",
@@ -48,6 +49,11 @@ def fleet_conditions(view: View, process: Mapping[str, Any]) -> Iterator[Conditi
         yield Condition("fleet-hub", "", Severity.CRITICAL, summary, error, command)
     else:
         yield from filter(None, map(_condition_of, write_sites(view, process)))
+    for name, rollout in sorted(view.state.rows(Table.ROLLOUT).items()):
+        if rollout.phase is RolloutPhase.HALTED:
+            summary = f"the rollout of {name} is halted"
+            cause, command = rollout.message, f"swarmlet fleet rollout status {name}"
+            yield Condition("rollout-halted", name, Severity.WARNING, summary, cause, command)
 
 
 def _condition_of(site: Mapping[str, Any]) -> Condition | None:

@@ -8,7 +8,7 @@ POST .../access           {"ViewOnly"}, on a site
 POST .../leave            -> {"Warnings"}
 GET .../sites             the sites with their reports, those with problems first
 GET, DELETE .../sites/{name}
-POST .../sites/{name}/labels    {"Add", "Remove"}
+POST .../sites/{name}/labels, variables    {"Add", "Remove"}
 
 For the fleet's process: GET .../credentials, and POST .../sites with the greeting of a new site.
 """
@@ -21,19 +21,22 @@ import secrets
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.api.fleet import process, tunnels
+from swarmlet.api.fleet import deployments, images, process, tunnels
 from swarmlet.api.fleet.conditions import write_site, write_sites
+from swarmlet.api.fleet.records import fleet_of, the_hub
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
+from swarmlet.cluster.state import Draft
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.manager import levels
 from swarmlet.manager.errors import NotFound, Unavailable
-from swarmlet.manager.fleet import check_in_no_fleet
+from swarmlet.manager.fleet import check_in_no_fleet, check_no_sites
 from swarmlet.manager.kinds import Delete
+from swarmlet.manager.view import View
 from swarmlet.model import Fleet, FleetSite, Table
 from swarmlet.model.objects import SINCE
 from swarmlet.model.proxies import parse_listen
@@ -47,20 +50,6 @@ TTL_DEFAULT, TTL_MAX = DAY, 366 * DAY
 JOIN_SECONDS, LEAVE_SECONDS = 45.0, 10.0
 
 
-def _fleet(call: Call) -> Fleet | None:
-    return call.view.state.find(Table.FLEET, "fleet")
-
-
-def the_hub(call: Call) -> Fleet:
-    if (fleet := _fleet(call)) is None:
-        raise ApiError(
-            409, "this swarm is not the hub of a fleet; `swarmlet fleet init` makes it one"
-        )
-    if fleet.site:
-        raise ApiError(409, f"this swarm is the site {fleet.site}; run this on its hub")
-    return fleet
-
-
 def _site(call: Call) -> FleetSite:
     the_hub(call)
     found: FleetSite | None = call.view.state.find(Table.FLEET_SITE, call.params["name"])
@@ -70,7 +59,7 @@ def _site(call: Call) -> FleetSite:
 
 
 async def inspect(call: Call) -> Answer:
-    fleet = _fleet(call)
+    fleet = fleet_of(call)
     role = "" if fleet is None else "site" if fleet.site else "hub"
     error = (await process.state(call.node))["Error"] if fleet else ""
     fleet = fleet or Fleet()
@@ -79,7 +68,7 @@ async def inspect(call: Call) -> Answer:
 
 
 async def leave(call: Call) -> list[str]:
-    if (fleet := _fleet(call)) is None:
+    if (fleet := fleet_of(call)) is None:
         raise ApiError(409, "this swarm is not in a fleet")
     warnings = []
     if fleet.site:
@@ -88,8 +77,21 @@ async def leave(call: Call) -> list[str]:
         except ApiError as exc:
             if exc.status != 403:  # the hub has removed it already
                 warnings.append(f"{exc}; run `swarmlet fleet rm {fleet.site}` there")
-    await call.control.delete(Delete(table=Table.FLEET, ids=(fleet.id,)))
+
+    def step(view: View, draft: Draft) -> None:
+        check_no_sites(view.state)
+        draft.delete(fleet)
+        _drop_orders(draft)
+
+    await call.control.change(step)
     return warnings
+
+
+def _drop_orders(draft: Draft) -> None:
+    """The stacks go on running, and an order that is not deployed yet never will be."""
+    for followed in draft.state.rows(Table.FOLLOWED_STACK).values():
+        if followed.source == rules.SOURCE:
+            draft.delete(followed)
 
 
 def _credentials(fleet: Fleet) -> dict[str, Any]:
@@ -98,6 +100,7 @@ def _credentials(fleet: Fleet) -> dict[str, Any]:
         "Fingerprint": rules.fingerprint(fleet.hub_certificate),
         "Certificate": fleet.certificate,
         "Key": fleet.key,
+        "Name": fleet.site,
         "Listen": fleet.listen,
         "ViewOnly": fleet.view_only,
     }
@@ -123,7 +126,7 @@ async def init(call: Call) -> None:
         raise SpecError(
             "Addresses", f"give 1 to {rules.ADDRESSES_MAX} at which sites reach the hub"
         )
-    fleet = _fleet(call)
+    fleet = fleet_of(call)
     listen = listen or (fleet and fleet.listen) or str(rules.parse_address(addresses[0])[1])
     if not (port := parse_listen(listen, "Listen")[1]):
         raise SpecError("Listen", "needs a port above 0")
@@ -193,6 +196,18 @@ async def label_site(call: Call) -> None:
     await call.control.put(replace(site, labels=rules.check_labels(kept | added)))
 
 
+async def set_variables(call: Call) -> None:
+    fields = Fields(await call.request.body.json())
+    added, removed, site = fields.text_map("Add"), fields.texts("Remove"), _site(call)
+    fields.done()
+    if missing := [name for name in removed if name not in site.variables]:
+        raise ApiError(400, f"site {site.id} has no variable {missing[0][:70]!r}")
+    kept = {name: value for name, value in site.variables.items() if name not in removed}
+    if (variables := rules.check_variables(kept | added)) != site.variables:
+        site = replace(site, variables=variables, variables_serial=call.view.state.index)
+    await call.control.put(site)
+
+
 # On a site.
 
 
@@ -205,7 +220,7 @@ async def join(call: Call) -> None:
     labels, view_only = rules.check_labels(fields.text_map("Labels")), fields.flag("ViewOnly")
     fields.done()
     # Before the hub takes the name.
-    check_in_no_fleet(_fleet(call))
+    check_in_no_fleet(fleet_of(call))
     levels.require(call.view.state, SINCE[Table.FLEET], "fleets")
     request, key = new_request(name)
     greeting = {"Action": "join", "Token": given.text(), "Name": name, "Labels": dict(labels)}
@@ -230,9 +245,16 @@ async def set_access(call: Call) -> None:
     fields = Fields(await call.request.body.json())
     view_only = fields.flag("ViewOnly")
     fields.done()
-    if (fleet := _fleet(call)) is None or not fleet.site:
-        raise ApiError(409, "this swarm is not a site of a fleet")
-    await call.control.put(replace(fleet, view_only=view_only))
+
+    def step(view: View, draft: Draft) -> None:
+        fleet = view.state.find(Table.FLEET, "fleet")
+        if fleet is None or not fleet.site:
+            raise ApiError(409, "this swarm is not a site of a fleet")
+        draft.put(replace(fleet, view_only=view_only))
+        if view_only:
+            _drop_orders(draft)
+
+    await call.control.change(step)
 
 
 ROUTES = (
@@ -248,5 +270,8 @@ ROUTES = (
     Route("GET", f"{_PATH}/sites/{{name}}", inspect_site, Right.MANAGE),
     Route("DELETE", f"{_PATH}/sites/{{name}}", Once(remove_site, 204), Right.MANAGE),
     Route("POST", f"{_PATH}/sites/{{name}}/labels", Once(label_site, 204), Right.MANAGE),
+    Route("POST", f"{_PATH}/sites/{{name}}/variables", Once(set_variables, 204), Right.MANAGE),
     *tunnels.ROUTES,
+    *deployments.ROUTES,
+    *images.ROUTES,
 )

@@ -90,6 +90,7 @@ _FOR_VIEWERS: Final = """
     /swarmlet/upgrade
     /swarmlet/registry /swarmlet/registry/{name...} /swarmlet/alerts /swarmlet/alerts/{name}
     /swarmlet/fleet /swarmlet/fleet/sites /swarmlet/fleet/sites/{name}
+    /swarmlet/fleet/stacks /swarmlet/fleet/stacks/{name}
 """
 #: These lead to a site of the fleet, which applies the caller's role to each call.
 SITE_API: Final = "/swarmlet/fleet/sites/{name}/api/{path...}"

@@ -35,10 +35,10 @@ KINDS = """
     fleet-link floating-ip job-failed job-missed job-waiting manager-locked manager-unreachable
     networks-unencrypted no-leader no-swarm node-address node-clock node-disk node-down
     node-encryption node-error node-ingress node-memory node-shutdown node-tasks node-version
-    port-taken proxy-down quorum-at-risk service-crash-loop service-replicas service-update
-    service-waiting site-silent site-unwell stack-deploying stack-drift stack-follow
-    stack-followed stack-unfinished upgrade upgrade-halted volume-degraded volume-full
-    volume-unavailable
+    port-taken proxy-down quorum-at-risk rollout-halted service-crash-loop service-replicas
+    service-update service-waiting site-silent site-unwell stack-deploying stack-drift
+    stack-follow stack-followed stack-unfinished upgrade upgrade-halted volume-degraded
+    volume-full volume-unavailable
 """.split()  # noqa: SIM905 (a list would take a line for each)
 _NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.

@@ -1,0 +1,111 @@
+"""On the hub: sends each site its orders and its blobs, and keeps the rollouts going."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import trio
+
+from swarmlet.addons.fleet import greeting
+from swarmlet.addons.fleet.multiplexer import Channel, Multiplexer
+from swarmlet.client.asyncclient import Daemon
+from swarmlet.client.sync import ClientError
+from swarmlet.http.upstream import Broken
+from swarmlet.images.reference import is_blob_digest
+from swarmlet.util.waiting import Notifier, wait_any
+
+#: Between two steps of a rollout, and after a request for a blob that was refused.
+STEP_SECONDS = 1.0
+
+
+class LatestReport:
+    """The last report of one link, and since when it has said that each stack is healthy."""
+
+    def __init__(self) -> None:
+        self.report: dict[str, Any] = {}
+        self.changed = Notifier()
+        self._since: dict[tuple[str, str], float] = {}  # by the stack and the ID of its order
+
+    def take(self, report: dict[str, Any]) -> None:
+        stacks, now = report["Stacks"].items(), trio.current_time()
+        healthy = ((name, one["ID"]) for name, one in stacks if one["State"] == "deployed")
+        self.report, self._since = report, {key: self._since.get(key, now) for key in healthy}
+        self.changed.ring()
+
+    def healthy_seconds(self) -> dict[str, float]:
+        return {name: trio.current_time() - since for (name, _), since in self._since.items()}
+
+
+class Orders:
+    def __init__(self, daemon: Daemon) -> None:
+        self._daemon = daemon
+        self._known: Mapping[str, Any] | None = None  # the answer of /swarmlet/fleet/orders
+        self.changed = Notifier()
+
+    async def load(self) -> None:
+        """Raises ClientError."""
+        self._known = await self._daemon.ask("GET", "/swarmlet/fleet/orders")
+        self.changed.ring()
+
+    async def advance(self) -> None:
+        """For ever. The daemon decides, from the reports."""
+        while True:
+            stacks = self._known["Stacks"] if self._known else {}
+            if not any(stacks.values()):
+                await self.changed.wait()
+            for name in filter(stacks.get, stacks):
+                with suppress(ClientError):
+                    await self._daemon.ask("POST", f"/swarmlet/fleet/stacks/{name}/advance")
+            await trio.sleep(STEP_SECONDS)
+
+    def message_for(self, site: str, report: Mapping[str, Any]) -> dict[str, Any] | None:
+        """Only the orders that the site does not report yet, since a project may be large."""
+        if not (self._known and report and site in self._known["Sites"]) or report["ViewOnly"]:
+            return None
+        own, revisions = self._known["Sites"][site], self._known["Revisions"]
+        new = {
+            name: {"ID": order["ID"], **revisions[order["Revision"]]}
+            for name, order in own["Orders"].items()
+            if report["Stacks"].get(name, {}).get("ID") != order["ID"]
+        }
+        # It keeps following a stack for which it has no order now, as while a rollout is halted.
+        names = sorted({*own["Orders"], *(report["Stacks"].keys() & self._known["Stacks"].keys())})
+        return {"Stacks": names, "Orders": new, "Variables": own["Variables"] if new else {}}
+
+    async def send(self, site: str, channel: Channel, reports: LatestReport) -> None:
+        """Return when the link has ended."""
+        sent = None
+        with suppress(trio.BrokenResourceError):
+            while True:
+                waits = [partial(n.wait_beyond, n.rung) for n in (self.changed, reports.changed)]
+                if (new := self.message_for(site, reports.report)) and new != sent:
+                    await greeting.send(channel, sent := new)
+                await wait_any(waits)
+
+    async def serve_blobs(self, site: str, link: Multiplexer) -> None:
+        """One at a time. A site cannot open a stream, so one is kept open for its next request."""
+        while True:
+            try:
+                async with link.open("/blobs") as channel:
+                    await self._serve_blob(site, channel)
+                    await channel.send_eof()
+            except trio.BrokenResourceError, Broken:
+                await trio.sleep(STEP_SECONDS)
+
+    async def _serve_blob(self, site: str, channel: Channel) -> None:
+        request = await greeting.receive(channel)
+        digest, offset = request.get("Digest"), request.get("Offset")
+        if not (isinstance(digest, str) and is_blob_digest(digest) and isinstance(offset, int)):
+            raise trio.BrokenResourceError("it is not a request for a blob")
+        try:
+            path = f"/swarmlet/fleet/sites/{site}/blobs/{digest}"
+            async with self._daemon.stream("GET", path, offset=offset) as blob:
+                await greeting.send(channel, {})
+                while piece := await blob.receive():
+                    await channel.send_all(piece)
+        except ClientError as exc:
+            await greeting.send(channel, {"Error": str(exc)})
+            await trio.sleep(STEP_SECONDS)

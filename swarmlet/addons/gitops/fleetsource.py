@@ -1,0 +1,45 @@
+"""The hub of a fleet as a source. Its order is in the followed stack's settings, so only fetching
+images needs the link (addons/fleet/stacks.py stores it there)."""
+
+from __future__ import annotations
+
+import json
+
+from swarmlet.addons.fleet.project import Project, Unusable
+from swarmlet.addons.gitops.source import Access, SourceError, Wanted
+from swarmlet.client.sync import ClientError
+from swarmlet.model.fleet import IMAGES_MISSING
+from swarmlet.stack.compose.translate import Stack
+from swarmlet.stack.prefetch import images_of
+from swarmlet.stack.sidecars import all_containers
+
+
+class FleetSource:
+    def __init__(self, access: Access) -> None:
+        self._access = access
+
+    def wanted(self) -> Wanted:
+        return Wanted(id=self._access.settings["ID"], read=self._read, fetch_images=self._fetch)
+
+    def _read(self) -> Stack:
+        settings, credentials = self._access.settings, self._access.credentials
+        project, digests = Project.unpack(credentials["Project"]), json.loads(settings["Images"])
+        try:
+            stack, _ = project.translate(settings["Site"], json.loads(credentials["Variables"]))
+        except Unusable as exc:
+            raise SourceError(str(exc)) from None
+        for name, spec in stack.services.items():
+            for container in all_containers(spec):
+                if container["Image"] not in digests:
+                    reason = "this site's variables give it an image that the revision lacks"
+                    raise SourceError(f"service {name}: {reason}; run `fleet deploy` again")
+                container["Image"] = digests[container["Image"]]
+        return stack
+
+    def _fetch(self, stack: Stack) -> None:
+        for image in images_of(stack):
+            try:  # as a stream, which has no time limit
+                query = {"image": image}
+                b"".join(self._access.client.stream("POST", "/swarmlet/fleet/fetch", query=query))
+            except ClientError as exc:
+                raise SourceError(f"{IMAGES_MISSING}: {exc}") from None

@@ -1,0 +1,20 @@
+"""Finds the fleet's record for a call."""
+
+from __future__ import annotations
+
+from swarmlet.api.http.call import Call
+from swarmlet.http.exchange import ApiError
+from swarmlet.model import Fleet, Table
+
+
+def fleet_of(call: Call) -> Fleet | None:
+    return call.view.state.find(Table.FLEET, "fleet")
+
+
+def the_hub(call: Call) -> Fleet:
+    """Raises ApiError unless this swarm is one."""
+    if (fleet := fleet_of(call)) is None:
+        raise ApiError(409, "this swarm is not the hub of a fleet; see `swarmlet fleet init`")
+    if fleet.site:
+        raise ApiError(409, f"this swarm is the site {fleet.site}; run this on its hub")
+    return fleet

@@ -1,0 +1,119 @@
+"""Rollouts from a hub to three sites behind routers, one of them on a slow and lossy line."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+
+import pytest
+
+from tests.e2e.cluster import Swarm, a_few_at_once
+from tests.e2e.test_fleet import start, wait_for
+from tests.e2e.test_remote import Desk
+from tests.lab import Lab, eventually
+
+pytestmark = [pytest.mark.level5, pytest.mark.costly]
+
+COMPOSE = """
+services:
+  web:
+    image: web:${TAG}
+    command: [sh, -c, "${COMMAND:-sleep 1000}"]
+    environment: {SITE: "${SWARMLET_SITE}"}
+    secrets: [key]
+    stop_grace_period: 1ms
+    deploy: {update_config: {monitor: 2s}, rollback_config: {monitor: 1ms}}
+secrets:
+  key: {environment: KEY}
+"""
+DEPLOY = "swarmlet fleet deploy shop --waves 1,100% --soak 1s --timeout 20s"
+LAYER_BYTES = 600_000
+
+
+async def received(host):
+    lines = (await host.run("cat", "/proc/net/dev")).stdout.splitlines()
+    return next(int(line.split()[1]) for line in lines if "eth0:" in line)
+
+
+async def image_at(host):
+    answer = await host.api("GET", "/services/shop_web")
+    spec = json.loads(answer.body).get("Spec")
+    return spec and spec["TaskTemplate"]["ContainerSpec"]["Image"].partition("@")[0]
+
+
+async def test_rollouts() -> None:
+    async with Lab(4, behind=3) as lab:
+        first, a, b, c = lab.hosts
+        await a_few_at_once(start, lab.hosts)
+        for host in lab.hosts:
+            await host.run("swarmlet", "init")
+        await Swarm(lab).load_busybox()
+        hub = Desk(first)
+        del first.environment["SWARMLET_HOST"]
+        (hub.folder / "compose.yaml").write_text(COMPOSE)
+        await hub(f"swarmlet fleet init --address {first.address}")
+        token = (await hub("swarmlet fleet token -q")).strip()
+        await hub("swarmlet build -q -t web:1 .")
+        await hub(f"head -c {LAYER_BYTES} /dev/urandom > page && swarmlet build -q -t web:2 .")
+
+        async def join(host, name):
+            await host.run("swarmlet", "fleet", "join", token, "--name", name)
+            await hub(f"echo KEY=key-of-{name} | swarmlet fleet update --env-file - {name}")
+
+        async def wait_image(wanted, *hosts):
+            for host in hosts:
+                await eventually(partial(image_at, host), until=lambda it: it == wanted, within=120)
+
+        async def stacks():
+            return (await hub("swarmlet fleet ls --format '{{.Name}}={{.Stacks}}'")).splitlines()
+
+        # A good rollout. A site that joins later gets it too.
+        await join(a, "a")
+        await join(b, "b")
+        await wait_for(first, a="well", b="well")
+        assert "Wave 1:  a\nWave 2:  b\n" in await hub(f"TAG=1 {DEPLOY} --plan")
+        assert "complete: 2 deployed" in await hub(f"TAG=1 {DEPLOY}", within=180)
+        said = await hub(
+            "swarmlet --site b exec shop_web.1 sh -c 'echo $SITE $(cat /run/secrets/key)'"
+        )
+        assert said == "b key-of-b\n"
+        await join(c, "c")
+        await wait_image("web:1", c)
+        assert "key-of" not in await hub("swarmlet fleet inspect a b c; swarmlet system history")
+
+        # A bad one halts at the first site, which goes back.
+        assert "halted: a: " in await hub(f"TAG=1 COMMAND=false {DEPLOY}", code=1, within=180)
+        assert "rollout of shop is halted" in await hub("swarmlet status; true")
+        good = ["a=shop 1", "b=shop 1", "c=shop 1"]
+        await eventually(stacks, until=lambda found: sorted(found) == good, within=120)
+        assert "failed" not in await hub("swarmlet --site b stack history shop")
+        await hub("echo 'correct horse battery staple' > phrase")
+        await hub("swarmlet backup save --passphrase-file phrase -o old")
+
+        # One site is off meanwhile, and the transfer to another is cut.
+        await c.kill()
+        await lab.delay(b, 0.2, bits=1_000_000, loss=1)
+        before = await received(b)
+        await hub(f"TAG=2 {DEPLOY} --to name=b --bandwidth 100k --detach")
+        await eventually(
+            partial(received, b), until=lambda now: now > before + LAYER_BYTES / 2, within=120
+        )
+        await hub("kill -9 $(pgrep -f 'addons.flee[t] hub')")
+        await wait_image("web:2", b)
+        assert await received(b) - before < 1.3 * LAYER_BYTES, "the transfer has begun again"
+        await hub(f"TAG=2 {DEPLOY} --detach")
+        await wait_image("web:2", a)
+        await c.boot()
+        await start(c)
+        await wait_image("web:2", c)
+
+        # A hub that is restored from a backup rolls no site back, until a user asks for that.
+        await hub("swarmlet leave --force && swarmlet restore --passphrase-file phrase old")
+        await eventually(
+            partial(hub, "swarmlet fleet rollout status shop; true"),
+            until=lambda said: said.count("ahead") == 2,
+            within=120,
+        )
+        assert [await image_at(host) for host in (a, b, c)] == ["web:2"] * 3
+        await hub("swarmlet fleet rollout rollback shop")
+        await wait_image("web:1", a, b, c)
