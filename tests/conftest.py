@@ -38,6 +38,8 @@ LONG = (
     "test_twenty_daemons_through_what_happens_in_the_field",
     "test_the_examples_of_services_run_as_they_stand",
     "test_client",
+    "test_rollouts",
+    "test_a_hub_and_its_sites",
     "test_loss_of_a_node_does_not_take_the_only_copy_along",
     "test_an_upgrade_moves_no_task_and_loses_no_request",
     "test_twenty_processes_through_all_that_happens_in_the_field",
