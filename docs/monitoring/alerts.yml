@@ -37,3 +37,19 @@ groups:
         annotations:
           summary: The managers keep electing a new leader
           description: Check their disks, and the network with `swarmlet net check`.
+      - alert: SwarmletIngressErrors
+        expr: >-
+          sum without (instance, code) (rate(swarmlet_ingress_requests_total{code="5xx"}[5m]))
+          / sum without (instance, code) (rate(swarmlet_ingress_requests_total[5m])) > 0.05
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 5% of the requests to {{ $labels.service }} fail"
+      - alert: SwarmletIngressSlow
+        expr: histogram_quantile(0.5, sum without (instance) (rate(swarmlet_ingress_request_duration_seconds_bucket[5m]))) > 2.5
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Most requests to {{ $labels.service }} take more than 2.5 seconds"

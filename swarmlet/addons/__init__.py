@@ -10,6 +10,7 @@ cri/          the Container Runtime Interface, for a kubelet
 scan/         the packages in an image, and their known vulnerabilities
 gitops/       keeps stacks as a git repository says, and rolls stacks back
 backups/      scheduled backups of the swarm and its volumes, with restic
+alerts/       sends one message of an alert, as JSON or through Apprise
 
 They reach the daemon only through its API (swarmlet/client), and import none of its packages.
 """

@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from swarmlet.manager.stacks import Activity
     from swarmlet.manager.view import View
     from swarmlet.manager.writer import Recorder
+    from swarmlet.model.requestcounts import RequestCounts
     from swarmlet.runtime.supervisor import Supervisor
 
 # What gossip on this node has to show: members, news of them, counters.
@@ -654,6 +655,10 @@ class LocalNode(Protocol):
 
     @property
     def proxies(self) -> Proxies: ...
+
+    def request_counts(self) -> Sequence[tuple[str, RequestCounts]]:
+        """What each ingress on this node has counted, by service."""
+        ...
 
     @property
     def alerting(self) -> Alerting | None:

@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from swarmlet.daemon.node import Node
     from swarmlet.manager.control import Control
     from swarmlet.manager.view import View
+    from swarmlet.model.requestcounts import RequestCounts
 
 # The Unix socket of the API, which stays the same from one daemon to the next.
 #
@@ -425,6 +426,9 @@ class Daemon:
                 503, "this node is not in a swarm; run `swarmlet init` or `swarmlet join`"
             )
         return self.node.proxies
+
+    def request_counts(self) -> list[tuple[str, RequestCounts]]:
+        return self.node.request_counts() if self.node is not None else []
 
     @property
     def alerting(self) -> Alerting | None:

@@ -97,6 +97,7 @@ lazy from swarmlet.daemon.proxies import NodeProxies
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
     from swarmlet.manager.leadership import Leadership
+    from swarmlet.model.requestcounts import RequestCounts
 
 logger = logging.getLogger(__name__)
 
@@ -351,6 +352,9 @@ class Node:
             )
             self._nursery.start_soon(self._boundary.keep_up, self._proxies.run)
         return self._proxies
+
+    def request_counts(self) -> list[tuple[str, RequestCounts]]:
+        return self._proxies.request_counts() if self._proxies is not None else []
 
     @property
     def credentials(self) -> Credentials:

@@ -27,6 +27,7 @@ from swarmlet.daemon.proxytable import write_secrets, write_services
 from swarmlet.http.exchange import ApiError
 from swarmlet.model import Issuers, Proxy, Table
 from swarmlet.model.proxies import DASHBOARD, FUNCTIONS, INGRESS, PROXIES, write_proxy
+from swarmlet.model.requestcounts import RequestCounts
 from swarmlet.runtime.helperprocess import HelperProcess, Program
 from swarmlet.util.waiting import Notifier, wait_any
 lazy from swarmlet.manager.routing import SECRET_TABLES, proxy_secrets
@@ -140,6 +141,9 @@ class NodeProxies:
             return self._settings(name), self._dashboard.error(arguments)
         errors = (one.error for one in self._followers if arguments and one.name == arguments[1])
         return self._settings(name), next(errors, None)
+
+    def request_counts(self) -> list[tuple[str, RequestCounts]]:
+        return [pair for follower in self._followers for pair in follower.counts.items()]
 
     # What they follow.
 

@@ -3,7 +3,7 @@
 A follower gets a line of JSON with the whole table (proxytable.py) whenever that changes. It
 answers with the version up to which it sends nothing more to the tasks that have left. Until then
 this node does not report the assignment as applied, so the leader lets those tasks run on
-(manager/draining.py).
+(manager/draining.py). The ingress also sends the counts of its requests.
 """
 
 from __future__ import annotations
@@ -17,12 +17,15 @@ from typing import Any
 import trio
 
 from swarmlet.http.exchange import as_json
+from swarmlet.model.requestcounts import RequestCounts
 from swarmlet.util.httpstream import FAULTS
 
 #: Seconds between two tables: at least, and so many times what it took to make the last one.
 PAUSE_SECONDS, PAUSE_FACTOR = 0.005, 4
 #: Of a follower's line.
 LINE_BYTES_MAX = 4096
+#: Whose requests are counted.
+SERVICES_MAX = 1000
 
 
 class Follower:
@@ -32,6 +35,7 @@ class Follower:
         self.name, self._tell = name, tell
         #: Why it does not serve; "" if it does, and None until it has said.
         self.error: str | None = None
+        self.counts: dict[str, RequestCounts] = {}  # by service
         self._sent = self._confirmed = 0
         self._unsent: int | None = None  # what was applied before the changes that no table has yet
         self._marks: deque[tuple[int, int]] = deque()  # a version, and what was applied before it
@@ -80,10 +84,18 @@ class Follower:
             while len(pending) < LINE_BYTES_MAX and (piece := await stream.receive_some(4096)):
                 *lines, pending = (pending + piece).split(b"\n")
                 for news in map(json.loads, lines):
-                    self._confirmed = int(news["Version"])
-                    self.error = None if news["Error"] is None else str(news["Error"])
-                    self._release()
+                    self._hear(news)
         scope.cancel()
+
+    def _hear(self, news: Any) -> None:
+        if "Counts" not in news:
+            self._confirmed = int(news["Version"])
+            self.error = None if news["Error"] is None else str(news["Error"])
+            self._release()
+        elif news["Counts"] is None:
+            self.counts.pop(news["Service"], None)
+        elif len(self.counts) < SERVICES_MAX or news["Service"] in self.counts:
+            self.counts[str(news["Service"])] = RequestCounts.read(news["Counts"])
 
     def _release(self) -> None:
         if self._marks and self._marks[0][0] <= self._confirmed:

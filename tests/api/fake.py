@@ -311,6 +311,9 @@ class FakeNode:
     def own_view(self) -> View | None:
         return View(state=self._fake.cluster.state) if self.status.role is Role.MANAGER else None
 
+    def request_counts(self) -> list[Any]:
+        return []
+
     async def catch_up(self) -> bool:
         return self.own_view is not None
 

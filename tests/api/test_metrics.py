@@ -11,12 +11,13 @@ from pathlib import Path
 import pytest
 
 from swarmlet.api.backend import FloatingIpState
-from swarmlet.api.monitoring.metrics import METRICS, Metrics, add_site
+from swarmlet.api.monitoring.metrics import METRICS, Metrics, add_requests, add_site
 from swarmlet.cli.daemon import DEFAULTS, check_settings
 from swarmlet.engine.hostusage import STEPS, HostUsage, UsageHistory, read_usage
 from swarmlet.model import BackupSchedule, NodeId, ReplicatedJob, ReplicatedVolume
 from swarmlet.model.objects import HostCertificate
 from swarmlet.model.replicatedvolumes import CopyReport, StorageReport
+from swarmlet.model.requestcounts import RequestCounts
 from tests.api.test_conditions import N1, managers, site_of
 from tests.manager.world import GIB, World, service_spec
 from tests.pages import DOCS
@@ -86,15 +87,31 @@ def test_replaced_tasks_start_no_new_series() -> None:
 @needs_promtool
 def test_promtool_accepts_every_metric_with_any_label_and_the_alert_rules() -> None:
     metrics = Metrics()
-    for name in METRICS:
-        metrics.add(name, True, node='a"b\\c\nd \u00e9 \udc80')
+    text = 'a"b\\c\nd \u00e9 \udc80'
+    add_requests(metrics, text, RequestCounts())
+    for name in METRICS.keys() - {"ingress_requests_total", "ingress_request_duration_seconds"}:
+        metrics.add(name, True, node=text)
     subprocess.run(["promtool", "check", "metrics"], input=metrics.text(), check=True)
     subprocess.run(["promtool", "check", "rules", DOCS / "monitoring/alerts.yml"], check=True)
 
 
 def test_the_dashboard_and_the_rules_use_only_metrics_that_exist() -> None:
     for path in (DOCS / "monitoring").iterdir():
-        assert set() < set(re.findall(r"swarmlet_(\w+)", path.read_text())) <= METRICS.keys()
+        assert (
+            set()
+            < set(re.findall(r"swarmlet_(\w+?)(?:_bucket)?\b", path.read_text()))
+            <= METRICS.keys()
+        )
+
+
+def test_requests_are_counted_by_class_and_in_a_cumulative_histogram() -> None:
+    counts, metrics = RequestCounts(), Metrics()
+    for status, seconds in (101, 0.005), (200, 0.02), (0, 0.975), (502, 99.0), (999, 100.0):
+        counts.add(status, seconds)
+    add_requests(metrics, "web", RequestCounts.read(counts.write()))
+    samples = (line.split() for line in metrics.text().decode().splitlines() if line[0] != "#")
+    values = [float(value) for _, value in samples]
+    assert values == [1, 1, 0, 1, 2, *(1, 2, 2, 2, 2, 3, 3, 3, 3, 5), 200.0, 5]
 
 
 def test_the_history_keeps_one_day_of_rates(tmp_path: Path) -> None:

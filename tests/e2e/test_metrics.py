@@ -57,13 +57,21 @@ async def test_prometheus_scrapes_the_nodes_and_raises_an_alert(tmp_path: Path) 
             f"--storage.tsdb.path={tmp_path}/data",
             "--web.listen-address=127.0.0.1:9090",
         )
-        await s.create("web", "--replicas", "2", command=("sleep", "100000"))
+        await s.create("web", "--replicas", "2", "--route", "shop.test:80")
+        await h1.run("swarmlet", "ingress", "enable")
 
         async def query(expression: str) -> list[Any]:
             url = f"http://127.0.0.1:9090/api/v1/query?{urlencode({'query': expression})}"
             status, body = await fetch(h1, url)
             return list(json.loads(body)["data"]["result"]) if status == "200" else []
 
+        async def has_requests() -> list[Any]:
+            await fetch(h1, f"http://{h2.address}/", "-H", "Host: shop.test")
+            return await query(
+                'rate(swarmlet_ingress_requests_total{service="web",code="2xx"}[1m]) > 0'
+            )
+
+        await eventually(has_requests)
         for host in s.hosts:
             text = (await host.api("GET", "/metrics")).body
             await trio.run_process(["promtool", "check", "metrics"], stdin=text)
@@ -81,7 +89,7 @@ async def test_prometheus_scrapes_the_nodes_and_raises_an_alert(tmp_path: Path) 
         for panel in json.loads((DOCS / "monitoring/grafana.json").read_text())["panels"]:
             for target in panel["targets"]:
                 expression = target["expr"].replace("$__rate_interval", "1m")
-                if not re.search("volume|ingress", expression):  # this swarm has neither
+                if "volume" not in expression:  # this swarm has none
                     await eventually(partial(query, expression), until=bool)
 
         await prometheus.kill()

@@ -110,6 +110,7 @@ class Ingress:
             self._wait(exchange, destination.name)
         else:
             route = destination.route_of[backend]
+            exchange.counts = self.feed.counts[route.service]  # several may share the route
             if why := self.room.enter(route.service):
                 exchange.refuse(503, why)
                 return
@@ -129,12 +130,14 @@ class Ingress:
         if "%" in path:
             path = unquote(path)
         if (routes := self._index.find(host, path)) is None:
+            exchange.counts = self.feed.counts[""]
             if self.feed.table is None:
                 exchange.refuse(503, self.feed.failure)
             else:
                 exchange.refuse(404, f"no service has a route for {host[:100]}{path[:100]}")
             return None
         destination = self._destinations.get(id(routes)) or self._destination(routes)
+        exchange.counts = self.feed.counts[destination.name]
         is_odd = ".." in path or "//" in path or "/./" in path or ";" in path or "\\" in path
         if (is_odd or "#" in path) and self._leaves_route(host, path, routes):
             exchange.refuse(400, f"{path[:100]} leads from one route into another")

@@ -10,9 +10,11 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from http import HTTPStatus
+from time import monotonic
 from typing import Protocol, TypeAlias
 
 from swarmlet.addons.proxy.loop import FULL_BYTES, Link
+from swarmlet.model.requestcounts import RequestCounts
 from swarmlet.util.records import dataclass
 
 Fields: TypeAlias = list[tuple[bytes, bytes]]
@@ -63,8 +65,10 @@ class Exchange(ABC):
 
     __slots__ = (
         "authority",
+        "began",
         "body",
         "client",
+        "counts",
         "fields",
         "has_begun",
         "is_over",
@@ -94,6 +98,9 @@ class Exchange(ABC):
         #: Until when it may wait for a task, once it has begun to.
         self.waits_until = math.inf
         self.on_over: Callable[[Exchange], None] | None = None
+        self.began = monotonic()
+        #: Where it is counted when it is over.
+        self.counts: RequestCounts | None = None
 
     def value(self, name: bytes) -> bytes:
         """Return the first value of the field *name*, given in lower case; b"" without one."""
@@ -143,6 +150,8 @@ class Exchange(ABC):
     def conclude(self) -> None:
         if not self.is_over:
             self.is_over, self.reader, self.body = True, None, b""
+            if self.counts is not None:
+                self.counts.add(self.status, monotonic() - self.began)
             if self.on_over is not None:
                 self.on_over(self)
 

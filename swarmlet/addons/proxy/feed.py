@@ -1,7 +1,8 @@
 """Follows what this node's daemon knows of routed services and their tasks (daemon/proxyfeed.py).
 
 The last word stays in use while the daemon is away. The proxy confirms each one when its requests
-to the tasks that have left are over, and only then are those tasks stopped.
+to the tasks that have left are over, and only then are those tasks stopped. It also tells the
+counts of its requests, a line for each service whose counts have changed.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import json
 import logging
 from base64 import b64decode
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -19,6 +21,7 @@ from swarmlet.addons.proxy.loop import Loop
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError
 from swarmlet.http.exchange import RawStream
+from swarmlet.model.requestcounts import RequestCounts
 from swarmlet.util.httpstream import FAULTS
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Notifier, leaf_of
@@ -29,6 +32,8 @@ logger = logging.getLogger(__name__)
 RETRY_SECONDS, RETRY_SECONDS_MAX = 0.05, 0.5
 #: Seconds that a task which is to stop is kept running for requests under way.
 DRAIN_SECONDS = 10.0
+#: Seconds between two reports of the counts of requests.
+COUNTS_SECONDS = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +98,8 @@ class Feed:
         self.changed = Notifier()
         #: Why there is no table yet.
         self.failure = "the daemon has not named the routes yet"
+        #: By service, and under "" for the requests without a route.
+        self.counts: defaultdict[str, RequestCounts] = defaultdict(RequestCounts)
         self._backends: dict[tuple[str, int], Backend] = {}
         self._draining: list[tuple[int, float, list[Backend]]] = []  # by version, until when
         self._taken = 0
@@ -118,6 +125,8 @@ class Feed:
     def take(self, table: Table, version: int = 0) -> None:
         self.table = table
         self.tasks = {task.id: task for service in table.services for task in service.tasks}
+        for name in self.counts.keys() - {"", *(service.name for service in table.services)}:
+            del self.counts[name]
         left, lost = list[Backend](), list[User]()
         for key, backend in tuple(self._backends.items()):
             was_ready, was_lost = backend.is_ready, backend.is_lost
@@ -174,7 +183,7 @@ class Feed:
                 self.take(read_table(document), document["Version"])
 
     async def _confirm(self, stream: RawStream) -> None:
-        told = None
+        told, counted = None, dict[str, list[float]]()
         while True:
             rung, now = self._news.rung, trio.current_time()
             self._draining = [
@@ -185,5 +194,18 @@ class Feed:
             drained = self._draining[0][0] - 1 if self._draining else self._taken
             if (news := {"Version": drained, "Error": self._error}) != told:
                 await stream.send_all(json.dumps(told := news).encode() + b"\n")
-            with trio.move_on_after(0.02 if self._draining else float("inf")):
+            if not self._draining:
+                counted = await self._tell_counts(stream, counted)
+            with trio.move_on_after(0.02 if self._draining else COUNTS_SECONDS):
                 await self._news.wait_beyond(rung)
+
+    async def _tell_counts(
+        self, stream: RawStream, before: Mapping[str, list[float]]
+    ) -> dict[str, list[float]]:
+        """Return what the daemon knows now. It is told null for a service that is gone."""
+        now = {name: counts.write() for name, counts in self.counts.items()}
+        changed = (name for name in {*before, *now} if before.get(name) != now.get(name))
+        lines = (json.dumps({"Service": name, "Counts": now.get(name)}) for name in changed)
+        if text := "".join(f"{line}\n" for line in lines):
+            await stream.send_all(text.encode())
+        return now

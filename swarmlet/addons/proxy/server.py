@@ -176,10 +176,10 @@ class Server:
                 await trio.sleep(0.02)
 
     def _logged(self, handle: Callable[[Exchange], None], exchange: Exchange) -> None:
-        exchange.on_over = partial(self._log, monotonic())
+        exchange.on_over = self._log
         handle(exchange)
 
-    def _log(self, began: float, exchange: Exchange) -> None:
+    def _log(self, exchange: Exchange) -> None:
         """One line of JSON. The query is left out, since it often holds tokens."""
         line = {
             "client": origin_of(exchange, self._trusted),
@@ -189,7 +189,7 @@ class Server:
             "protocol": f"HTTP/{exchange.version}",
             "status": exchange.status or 499,  # as nginx logs a client that has left
             "bytes": exchange.sent_bytes,
-            "seconds": round(monotonic() - began, 4),
+            "seconds": round(monotonic() - exchange.began, 4),
         }
         with suppress(OSError):
             sys.stdout.write(f"{json.dumps(line)}\n")

@@ -5,9 +5,9 @@ No label has the id of a task or a container, so a restart or an update starts n
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from itertools import accumulate
 from typing import Any
 
 from swarmlet.api.cluster.replicatedvolumes import describe_all
@@ -28,6 +28,7 @@ from swarmlet.manager import certificates
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import Table, TaskState
 from swarmlet.model.proxies import INGRESS
+from swarmlet.model.requestcounts import BUCKETS, CLASSES, RequestCounts
 from swarmlet.model.routes import LABEL, valid_routes
 from swarmlet.runtime.statistics import ContainerUsage
 lazy from swarmlet.api.fleet.conditions import VERDICTS, write_sites
@@ -57,6 +58,9 @@ METRICS = {
     "gossip_sent_bytes_total": "Bytes of gossip sent.",
     "gossip_received_bytes_total": "Bytes of gossip received.",
     "gossip_refutations_total": "Suspicions about this node that it has refuted.",
+    # Nodes that run the ingress.
+    "ingress_requests_total": "Requests to the ingress, by the class of their status.",
+    "ingress_request_duration_seconds": "Time from a request's head to the end of its answer.",
     # Managers.
     "raft_has_leader": "Whether this manager knows a leader.",
     "raft_is_leader": "Whether this manager leads.",
@@ -94,6 +98,7 @@ _GOSSIP = {
     "BytesReceived": "gossip_received_bytes_total",
     "Refutations": "gossip_refutations_total",
 }
+_HISTOGRAM = "ingress_request_duration_seconds"
 _LIVE_STATES = [state for state in TaskState if not state.is_terminal]
 
 
@@ -103,23 +108,25 @@ class Metrics:
     def __init__(self) -> None:
         self._samples: dict[str, dict[str, float]] = {}
 
-    def add(self, metric: str, value: float, /, **labels: str) -> None:
+    def add(self, metric: str, value: float, suffix: str = "", /, **labels: str) -> None:
+        """A *suffix* names one of a histogram's series."""
         assert metric in METRICS, metric
         pairs = ",".join(f'{key}="{_escaped(text)}"' for key, text in labels.items())
-        samples, key = self._samples.setdefault(metric, {}), pairs and f"{{{pairs}}}"
+        samples, key = self._samples.setdefault(metric, {}), suffix + (pairs and f"{{{pairs}}}")
         samples[key] = samples.get(key, 0) + value  # which also makes a bool a number
 
     def text(self) -> bytes:
         lines: list[str] = []
         for metric, samples in self._samples.items():
             name, kind = f"swarmlet_{metric}", "counter" if metric.endswith("_total") else "gauge"
+            kind = "histogram" if metric == _HISTOGRAM else kind
             lines += f"# HELP {name} {METRICS[metric]}", f"# TYPE {name} {kind}"
             lines += (f"{name}{labels} {value}" for labels, value in samples.items())
         return "".join(f"{line}\n" for line in lines).encode(errors="replace")
 
 
 def _escaped(text: str) -> str:
-    return re.sub(r'[\\"]', r"\\\g<0>", text).replace("\n", r"\n")
+    return text.replace("\\", r"\\").replace('"', r"\"").replace("\n", r"\n")
 
 
 def add_host(metrics: Metrics, usage: HostUsage) -> None:
@@ -142,6 +149,15 @@ def add_container(
     for interface in () if is_sidecar else stats.interfaces:  # which the containers of a task share
         metrics.add("task_network_receive_bytes_total", interface.received_bytes, **labels)
         metrics.add("task_network_transmit_bytes_total", interface.sent_bytes, **labels)
+
+
+def add_requests(metrics: Metrics, service: str, counts: RequestCounts) -> None:
+    for code, count in zip(CLASSES, counts.classes, strict=True):
+        metrics.add("ingress_requests_total", count, service=service, code=code)
+    for bound, count in zip((*BUCKETS, "+Inf"), accumulate(counts.buckets), strict=True):
+        metrics.add(_HISTOGRAM, count, "_bucket", service=service, le=str(bound))
+    metrics.add(_HISTOGRAM, counts.seconds, "_sum", service=service)
+    metrics.add(_HISTOGRAM, sum(counts.buckets), "_count", service=service)
 
 
 def add_gossip(metrics: Metrics, counters: Mapping[str, Any]) -> None:

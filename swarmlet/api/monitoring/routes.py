@@ -151,6 +151,8 @@ async def scrape(call: Call) -> Answer:
     found.add("info", 1, node=here.name, role=role, version=here.version, swarm=here.cluster_id)
     metrics.add_host(found, await trio.to_thread.run_sync(read_usage, here.state_dir))
     await _add_tasks(call, found)
+    for service, counts in node.request_counts():
+        metrics.add_requests(found, service, counts)
     metrics.add_gossip(found, node.gossip_state.counters())
     with suppress(Unavailable):  # this node is not a manager
         metrics.add_raft(found, node.recovery.state())

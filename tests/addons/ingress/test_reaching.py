@@ -240,3 +240,23 @@ async def test_a_challenge_is_answered_before_any_route() -> None:
         site.tell(site.service(1, routes="/ {} allow=192.0.2.1"), secrets=(answer,))
         said = await site.exchange(request(target=b"/.well-known/acme-challenge/token"))
     assert said.endswith(b"\r\n\r\ntoken.proof")
+
+
+async def test_the_daemon_is_told_the_requests_of_each_service(nursery, monkeypatch):
+    monkeypatch.setattr("swarmlet.addons.proxy.feed.COUNTS_SECONDS", 0.01)
+    follower = Follower("", lambda: None)
+
+    def counted():
+        return {name: counts.classes for name, counts in follower.counts.items()}
+
+    async with serving("ingress", saying(OK)) as site:
+        near, far = memory_stream_pair()
+        nursery.start_soon(follower.serve, far, lambda: (None, trio.sleep_forever))
+        nursery.start_soon(site.feed.follow, Mock(upgrade=AsyncMock(return_value=near)))
+        site.tell(site.service(1, 3))  # nothing listens at 3, so a request is tried twice
+        assert [await site.status() for _ in range(3)] == [200] * 3
+        assert [await site.status(target=b"/%d" % n) for n in range(2)] == [404] * 2
+        await eventually(counted, until={"web": [0, 3, 0, 0, 0], "": [0, 0, 0, 2, 0]}.__eq__)
+        assert follower.counts["web"].seconds > 0
+        site.tell()
+        await eventually(counted, until={"": [0, 0, 0, 2, 0]}.__eq__)
