@@ -154,7 +154,9 @@ def test_the_swarms_ca_stands_in_only_while_acme_gives_no_valid_certificate() ->
         assert site.due(NOW + day * DAY) == due
 
 
-@pytest.mark.parametrize("signed_at", [0.0, NOW - 250 * DAY, NOW + 30 * DAY])
+@pytest.mark.parametrize(
+    "signed_at", [0.0, NOW - 250 * DAY, NOW + 30 * DAY], ids=["1970", "old", "future"]
+)
 def test_the_swarms_ca_renews_what_is_old_or_was_signed_by_a_wrong_clock(signed_at: float) -> None:
     site = Site(SHOP, SwarmCA=True)
     site.sign(signed_at)
