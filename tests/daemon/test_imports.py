@@ -74,8 +74,9 @@ def test_a_manager_loads_nothing_for_alerts_before_there_is_one_and_never_appris
 
 
 TRIMMED = """
-import gc, sys, typing
-import swarmlet.daemon.__main__
+import contextlib, gc, runpy, sys, typing
+with contextlib.suppress(KeyError):  # it has loaded all, and misses its options
+    runpy.run_module("swarmlet.daemon", run_name="__main__")
 from swarmlet.daemon.latemodules import keep_late_modules
 keep_late_modules()
 import swarmlet.daemon.manager, trio
