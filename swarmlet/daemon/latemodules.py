@@ -46,6 +46,8 @@ NOT_OURS = (
     "swarmlet.runtime.oci",
     "swarmlet.setup",
     "swarmlet.stack",
+    "swarmlet.upgrade.__main__",
+    "swarmlet.upgrade.trial",
 )
 #: Bytes before the code in a compiled file (PEP 552): magic, flags, and the source's time and size.
 HEAD = struct.Struct("<4sIII")

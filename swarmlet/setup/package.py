@@ -18,7 +18,15 @@ from swarmlet.setup.install import InstallError
 from swarmlet.setup.netmanagers import text_of
 from swarmlet.upgrade import trial
 from swarmlet.upgrade.archive import copy_tree
-from swarmlet.upgrade.layout import CURRENT, Installation, UpgradeError, manifest_of, replace_link
+from swarmlet.upgrade.layout import (
+    CURRENT,
+    MONITOR,
+    TIMEOUT,
+    Installation,
+    UpgradeError,
+    manifest_of,
+    replace_link,
+)
 
 #: Where the manual has always had the virtual environment, so units and links made for it go on.
 ROOT = Path("/opt/swarmlet")
@@ -90,7 +98,9 @@ def _make_current(
     is_tried = bool(current) and start and service.BOOTED.is_dir() and _answers(run_dir)
     if is_tried:
         report(f"trying {version} in place of {current}")
-        trial.switch(installation, version, run_dir, restart=_restart)
+        trial.switch(
+            installation, version, run_dir, restart=_restart, timeout=TIMEOUT, monitor=MONITOR
+        )
     else:
         installation.point(CURRENT, version)
     installation.prune()

@@ -31,6 +31,8 @@ VERSION_NAME = re.compile(r"[0-9][0-9A-Za-z.+_-]{0,99}")
 #: Bytes that are left free for the daemon and the containers.
 SPARE_BYTES = 100 << 20
 PACKAGE_BYTES_MAX = 256 << 20
+#: Seconds for a new daemon to become healthy, and for which it must then stay so.
+TIMEOUT, MONITOR = 300.0, 10.0
 
 
 class UpgradeError(Exception):

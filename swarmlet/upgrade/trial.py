@@ -26,8 +26,6 @@ lazy from swarmlet.upgrade.layout import CURRENT, Installation, UpgradeError
 
 #: In the run directory. It holds the link REQUEST, which the daemon renames to its process ID.
 FOLDER, REQUEST = "trial", "next"
-#: Seconds for a new daemon to become healthy, and for which it must then stay so.
-TIMEOUT, MONITOR = 300.0, 10.0
 #: Seconds between two looks, and for one answer of the daemon.
 LOOK_SECONDS, ANSWER_SECONDS = 0.5, 20.0
 #: Seconds between SIGTERM and SIGKILL, as the unit has it.
@@ -51,8 +49,8 @@ def switch(
     run_dir: Path,
     *,
     restart: Callable[[], None],
-    timeout: float = TIMEOUT,
-    monitor: float = MONITOR,
+    timeout: float,
+    monitor: float,
 ) -> None:
     """Have the daemon run *version*, which is unpacked. *restart* makes the present daemon end.
 

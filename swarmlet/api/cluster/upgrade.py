@@ -25,8 +25,7 @@ from swarmlet.manager import upgrades
 from swarmlet.manager.upgrades import UPGRADE_ID, Host
 from swarmlet.manager.view import View
 from swarmlet.model import Package, Upgrade
-from swarmlet.upgrade.layout import PACKAGE_BYTES_MAX, VERSION_NAME
-from swarmlet.upgrade.trial import MONITOR, TIMEOUT
+from swarmlet.upgrade.layout import MONITOR, PACKAGE_BYTES_MAX, TIMEOUT, VERSION_NAME
 
 PATH = "/swarmlet/upgrade"
 PACKAGES_MAX = 8
