@@ -63,14 +63,14 @@ STATE_ENTRIES = (
     *("lock", "node.json", "copy-of", "identity", "raft", "network", "wireguard", "detour"),
     *("agent.db", "agent.db-wal", "agent.db-shm", "agent.db-journal", "agent.db.damaged"),
     *("images", "volumes", "containers", "local", "build", "machines", "modules", "port-holders"),
-    *("superseded-by", "replicated", "packages", "gitops"),
+    *("superseded-by", "replicated", "packages", "gitops", "adopted.json", "adopted.json.lock"),
 )
 RUN_ENTRIES = (
     *("swarmlet.sock", "cri.sock", "zygote.sock", "zygote.lock", "zygote.log", "containers"),
     *("netns", "leeway", "sysctls", "sysctls.new", "mnt", "in-hand", "ends.json", "fatal-signal"),
     *("unready", "swarmlet.sock.resting", "reserved-ports", "reserved-ports.new", "log-tls"),
     *("registry-auth.json", "gateway-password", "helpers", "replicated", "trial", "users.sock"),
-    "fleet",
+    *("fleet", "dashboard"),
 )
 MNT_DETACH, UMOUNT_NOFOLLOW = 2, 8  # <sys/mount.h>
 
