@@ -1,4 +1,4 @@
-"""How soon the dashboard shows a swarm and its changes, and what its viewers cost.
+"""How soon does the dashboard show a swarm and its changes, and what do its viewers cost?
 
 Chromium runs on the same machine as three managers, first with ten tasks and then with a thousand.
 The viewers are tabs with the overview open. What they cost is the managers' processor time above

@@ -14,7 +14,7 @@ from swarmlet.util.codec import BadMessage
 
 
 @pytest.mark.parametrize(
-    "snapshot", [(SNAPSHOT_FORMAT, 7, {"fleet": []}), (SNAPSHOT_FORMAT + 1, 7, {})]
+    "snapshot", [(SNAPSHOT_FORMAT, 7, {"of_a_later_release": []}), (SNAPSHOT_FORMAT + 1, 7, {})]
 )
 def test_a_state_of_a_newer_release_is_no_bug(snapshot: object) -> None:
     with pytest.raises(BadMessage) as caught:

@@ -165,9 +165,10 @@ async def test_one_image_keeps_no_other_from_being_copied(
 
 
 async def test_following_the_address(
-    autojump_clock: MockClock, broken: AsyncMock, boundary: Boundary
+    autojump_clock: MockClock, broken: AsyncMock, boundary: Boundary, tmp_path
 ) -> None:
     node = Mock(_boundary=boundary, manager=None, _serve_when_possible=idle, _follow_address=broken)
+    node._run_dir = tmp_path
     node._see_to_log = AsyncMock()
     node.renewer = node._roots = node.agent = node.calls = Mock(run=idle)
     await for_a_while(lambda: Node.run(node, must_listen=False))
