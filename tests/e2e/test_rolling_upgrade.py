@@ -92,7 +92,7 @@ async def test_nodes_are_added_over_ssh_and_upgrade_under_load() -> None:
         assert [line.split()[0] for line in plan.stdout.splitlines()[2:]] == ["h2", "h3", "h1"]
         await s.load_busybox()
         # Unpacking takes the CPU from the one httpd, whose listen queue holds nine connections.
-        async with traffic(s, every=0.1):
+        async with traffic(s, every=0.01 if IS_LONG else 0.1):
             done = await s.upgrade(newer)
         assert "Upgraded to 2.0" in done.stdout, done
         assert await s.versions() == ["2.0"] * 3
