@@ -112,7 +112,8 @@ def run(
 
     With *own_mounts*, whatever it mounts is gone when it ends, even if it is killed.
     """
-    command = [str(Path(sys.executable).parent / argv[0]), *argv[1:]]
+    own = Path(sys.executable).parent / argv[0]
+    command = [str(own) if own.exists() else argv[0], *argv[1:]]  # npm may be the machine's
     if own_mounts:
         command = ["unshare", "--mount", "--propagation", "slave", *command]
     with subprocess.Popen(
