@@ -16,6 +16,7 @@ from typing import Final
 
 from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
+from swarmlet.manager.stacks import grouped
 from swarmlet.model import FleetRevision, FleetSite, Rollout, RolloutPhase, Table
 
 ROLLING, PAUSED, HALTED, COMPLETE, ROLLED_BACK = RolloutPhase
@@ -55,10 +56,7 @@ def selects(selector: Mapping[str, str], site: FleetSite) -> bool:
 
 def by_stack(state: ClusterState) -> dict[str, list[FleetRevision]]:
     """The oldest first."""
-    found: dict[str, list[FleetRevision]] = {}
-    for row in sorted(state.rows(Table.FLEET_REVISION).values(), key=lambda row: row.number):
-        found.setdefault(row.stack, []).append(row)
-    return found
+    return grouped(state.rows(Table.FLEET_REVISION).values())
 
 
 def order_for(

@@ -17,7 +17,14 @@ from typing import Final
 from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.manager.errors import BadRequest, Conflicting, NotFound
 from swarmlet.manager.stackcontent import Content, changes, decode, drift, encode, snapshot
-from swarmlet.model import NAMESPACE, DeployState, FollowedStack, StackRevision, Table
+from swarmlet.model import (
+    NAMESPACE,
+    DeployState,
+    FleetRevision,
+    FollowedStack,
+    StackRevision,
+    Table,
+)
 from swarmlet.model.stacks import FOLLOWED_MAX, LEASE_SECONDS, short_id
 from swarmlet.util.records import dataclass
 
@@ -67,8 +74,12 @@ class Activity:
 
 def by_stack(state: ClusterState) -> dict[str, list[StackRevision]]:
     """The revisions of each stack, the oldest first."""
-    found: dict[str, list[StackRevision]] = {}
-    for row in sorted(state.rows(Table.STACK_REVISION).values(), key=lambda row: row.number):
+    return grouped(state.rows(Table.STACK_REVISION).values())
+
+
+def grouped[R: (StackRevision, FleetRevision)](revisions: Iterable[R]) -> dict[str, list[R]]:
+    found: dict[str, list[R]] = {}
+    for row in sorted(revisions, key=lambda row: row.number):
         found.setdefault(row.stack, []).append(row)
     return found
 
