@@ -18,6 +18,7 @@ from typing import Any
 from swarmlet.adopt.health import wait_until
 from swarmlet.adopt.inventory import AdoptError, Document
 from swarmlet.client.sync import Client, ClientError, Refused
+from swarmlet.client.updates import change
 from swarmlet.files.durable import write_atomically
 
 FILE = "adopted.json"
@@ -59,10 +60,13 @@ def locked_journal(state_dir: Path) -> Iterator[Journal]:
         os.close(lock)
 
 
-def update_spec(client: Client, path: str, change: Callable[[Document], Document]) -> None:
+def update_spec(client: Client, path: str, changed: Callable[[Document], Document]) -> None:
     """Change the node or service at *path*."""
-    row = client.get(path)
-    client.post(f"{path}/update", change(row["Spec"]), version=row["Version"]["Index"])
+
+    def send(row: Document) -> None:
+        client.post(f"{path}/update", changed(row["Spec"]), version=row["Version"]["Index"])
+
+    change(client, path, send)
 
 
 class Undo:

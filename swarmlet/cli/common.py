@@ -1,16 +1,16 @@
-"""What several commands share: common options, handling many names, and versioned updates."""
+"""What several commands share: common options, questions, and handling many names."""
 
 from __future__ import annotations
 
 import sys
 import time
-lazy import random
 
 lazy import click
 
 from swarmlet.cli.app import Failure
 from swarmlet.cli.declare import Parsed, option, refused_flag, refused_option
-lazy from swarmlet.client.sync import ClientError, Refused
+lazy from swarmlet.client.sync import ClientError
+lazy from swarmlet.client.updates import change
 lazy from swarmlet.docker.parsing import NANOSECONDS
 lazy from swarmlet.docker.times import parse_moment
 lazy from swarmlet.files.bounded import read_stream
@@ -159,34 +159,6 @@ def confirm(question: str) -> None:
         raise KeyboardInterrupt from None
 
 
-# A change of a service, a node or the swarm, which the daemon takes only for the version read.
-
-
-#: Of each round one client wins, so at least this many may change one object at a time.
-TRIES_MAX = 20
-#: Seconds that each lost try adds, at most, to the wait for the next.
-PAUSE = 0.03
-
-
-def change(app: App, path: str, send: Callable[[Any], None], document: Any = None) -> Any:
-    """Have *send* post its change to the *document* at *path*; return the one that was changed.
-
-    Flags say what is to differ, so if another client came first they apply to what that has left.
-    """
-    tries = 1
-    while True:
-        document = document or app.client.get(path)
-        try:
-            send(document)
-            return document
-        except Refused as exc:
-            if not exc.is_overtaken or tries == TRIES_MAX:
-                raise
-
-        time.sleep(random.uniform(0, tries * PAUSE))  # noqa: TID251 (not in the daemon)
-        document, tries = None, tries + 1
-
-
 def change_swarm(app: App, spec_for: Callable[[Any], Any] = dict, **query: Any) -> None:
     """Give the swarm the spec that *spec_for* makes of its present one."""
 
@@ -194,7 +166,7 @@ def change_swarm(app: App, spec_for: Callable[[Any], Any] = dict, **query: Any) 
         version = swarm["Version"]["Index"]
         app.client.post("/swarm/update", spec_for(swarm["Spec"]), version=version, **query)
 
-    change(app, "/swarm", send)
+    change(app.client, "/swarm", send)
 
 
 def own_or(app: App, name: str) -> str:

@@ -6,7 +6,6 @@ from contextlib import suppress
 
 from swarmlet.cli.app import App, Failure, Misuse, complain, emit, progress
 from swarmlet.cli.common import (
-    change,
     document_format_option,
     filter_option,
     filters_query,
@@ -26,6 +25,7 @@ lazy from swarmlet.cli.members import human_rtt
 lazy from swarmlet.cli.service_show import show_tasks
 lazy from swarmlet.cli.volume_move import move_all_off
 lazy from swarmlet.cli.watch import watch_drain
+lazy from swarmlet.client.updates import change
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -284,7 +284,7 @@ def update_node(
         spec = {**node["Spec"], **changes, "Labels": kept}
         app.client.post(f"{path}/update", spec, version=node["Version"]["Index"], witness=witness)
 
-    change(app, path, send, document)
+    change(app.client, path, send, document)
 
 
 def _set_role(app: App, name: str, role: str) -> None:

@@ -7,7 +7,7 @@ lazy import secrets
 lazy import shlex
 
 from swarmlet.cli.app import App, Failure, Misuse, progress
-from swarmlet.cli.common import change, for_each, refused
+from swarmlet.cli.common import for_each, refused
 from swarmlet.cli.declare import Between, argument, command, option, pass_app
 from swarmlet.cli.flags import find, put
 from swarmlet.cli.service_options import (
@@ -35,6 +35,7 @@ lazy from swarmlet.cli import watch
 lazy from swarmlet.cli.login import auth_header
 lazy from swarmlet.cli.wasm import image_of
 lazy from swarmlet.client.sync import ClientError
+lazy from swarmlet.client.updates import change
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -262,7 +263,7 @@ def update(
                 said = f"{flag} {typed.get(value, value)} removed nothing"
                 progress(f"WARNING: {said}: service {spec['Name']} has no such entry")
 
-        current = change(app, f"/services/{current['ID']}", send, current)
+        current = change(app.client, f"/services/{current['ID']}", send, current)
     if abandon_data:  # after the update, whose constraints may be why a replica has to move
         answer = app.client.post(f"/swarmlet/services/{current['ID']}/abandon-data", slot=slot)
         for notice in answer.get("Warnings") or ():
@@ -377,7 +378,7 @@ def scale(app: App, targets: tuple[str, ...], detach: bool, quiet: bool) -> None
             _scale_spec(service["Spec"], replicas)
             _update(app, service)
 
-        current = change(app, f"/services/{name}", send)
+        current = change(app.client, f"/services/{name}", send)
         scaled[current["ID"]] = current["Spec"]["Name"]
         if (current["Spec"].get("Swarmlet") or {}).get("Autoscale"):  # it stays in that range
             mode = app.client.get(f"/services/{name}")["Spec"]["Mode"]

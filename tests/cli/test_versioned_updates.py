@@ -7,15 +7,15 @@ import json
 
 import pytest
 
-from swarmlet.cli import common
 from swarmlet.cli.flags import find
+from swarmlet.client import updates
 from swarmlet.client.sync import Client
 from tests.cli.world import open_shell
 
 
 @pytest.fixture
 def shell(tmp_path, monkeypatch):
-    monkeypatch.setattr(common, "PAUSE", 0)
+    monkeypatch.setattr(updates, "PAUSE", 0)
     with open_shell(tmp_path, monkeypatch) as opened:
         assert opened.type("swarmlet service create -d --name web busybox")[0] == 0
         yield opened
@@ -66,7 +66,7 @@ def test_a_token_is_rotated_all_the_same(shell, monkeypatch):
 
 
 def test_it_gives_up_in_the_end(shell, monkeypatch):
-    overtake(monkeypatch, common.TRIES_MAX)
+    overtake(monkeypatch, updates.TRIES_MAX)
     code, _, said = shell.type("swarmlet service scale -d web=3")
     assert (code, "out of sequence" in said) == (1, True)
 
