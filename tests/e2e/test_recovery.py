@@ -129,7 +129,8 @@ async def test_the_second_of_two_managers_notices_that_the_first_is_gone_and_tak
         )
         assert "web" in said.stdout
         said = await h2.run("swarmlet", "service", "logs", "web")
-        assert "node h1 cannot be reached" in said.stderr
+        # The reason depends on whether h2 has kept a connection to h1.
+        assert f"the log on h1 ({h1.address}) is not whole" in said.stderr
         await h2.run("swarmlet", "recover", "--yes")
         await voters(h2, 1)
         await h2.run("swarmlet", "service", "rm", "--detach", "web")
