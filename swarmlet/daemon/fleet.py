@@ -9,7 +9,6 @@ On a site it also serves the connections of the hub's users, which that process 
 from __future__ import annotations
 
 import json
-import logging
 import shutil
 from collections.abc import Callable
 from dataclasses import replace
@@ -26,9 +25,7 @@ from swarmlet.http.upstream import FORWARDED
 from swarmlet.model import Fleet, NodeId, Table
 from swarmlet.model.fleet import FOLDER, TUNNEL_SOCKET
 from swarmlet.model.users import Caller, UserRole, Via
-from swarmlet.runtime.helperprocess import HelperProcess, Program
-
-logger = logging.getLogger(__name__)
+from swarmlet.runtime.helperprocess import HelperProcess, Program, stop_helper
 
 NAME = "fleet"
 #: Between two looks at who leads.
@@ -39,15 +36,8 @@ LEADERLESS_SECONDS = 15.0
 
 async def end_fleet(run_dir: Path) -> None:
     """Stop the process, whichever daemon has started it."""
-    await _stop(run_dir)
+    await stop_helper(run_dir, NAME)
     shutil.rmtree(run_dir / FOLDER, ignore_errors=True)
-
-
-async def _stop(run_dir: Path) -> None:
-    try:
-        await HelperProcess(run_dir, Program(NAME, "")).stop()
-    except OSError as exc:
-        logger.warning("fleet process not stopped reason=%s", exc)
 
 
 class NodeFleet:
@@ -87,7 +77,7 @@ class NodeFleet:
                 program = Program(NAME, "swarmlet.addons.fleet", arguments)
                 nursery.start_soon(HelperProcess(self._run_dir, program).run)
             elif arguments is not None:
-                await _stop(self._run_dir)
+                await stop_helper(self._run_dir, NAME)
             while self._fleet is not None and self._arguments() in (arguments, None):
                 with trio.move_on_after(LOOK_SECONDS):
                     await self._store.wait_beyond(self._store.state.index)

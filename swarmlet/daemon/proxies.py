@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import dataclasses
 import json
-import logging
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -28,11 +27,9 @@ from swarmlet.http.exchange import ApiError
 from swarmlet.model import Issuers, Proxy, Table
 from swarmlet.model.proxies import DASHBOARD, FUNCTIONS, INGRESS, PROXIES, write_proxy
 from swarmlet.model.requestcounts import RequestCounts
-from swarmlet.runtime.helperprocess import HelperProcess, Program
+from swarmlet.runtime.helperprocess import HelperProcess, Program, stop_helper
 from swarmlet.util.waiting import Notifier, wait_any
 lazy from swarmlet.manager.routing import SECRET_TABLES, proxy_secrets
-
-logger = logging.getLogger(__name__)
 
 #: As the daemon's own: the kernel is to kill a container before the way to all of them.
 OOM_SCORE_ADJ = -500
@@ -45,10 +42,7 @@ async def end_proxies(run_dir: Path) -> None:
 
 
 async def _stop(run_dir: Path, name: str) -> None:
-    try:
-        await HelperProcess(run_dir, Program(name, "")).stop()
-    except OSError as exc:
-        logger.warning("proxy not stopped name=%s reason=%s", name, exc)
+    await stop_helper(run_dir, name)
     if name == DASHBOARD:
         remove_files(run_dir)
 

@@ -174,6 +174,14 @@ class HelperProcess:
         return process
 
 
+async def stop_helper(run_dir: Path, name: str) -> None:
+    """End the helper process of that name if there is one. A failure is only logged."""
+    try:
+        await HelperProcess(run_dir, Program(name, "")).stop()
+    except OSError as exc:
+        logger.warning("helper process not stopped name=%s reason=%s", name, exc)
+
+
 def running_helpers(run_dir: Path) -> list[int]:
     """Return the pids of the helper processes of *run_dir*."""
     return [process.pid for path in run_dir.glob(f"{FOLDER}/[!.]*") if (process := _find(path))]

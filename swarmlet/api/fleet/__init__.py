@@ -1,13 +1,13 @@
 """A fleet: one swarm is the hub, and other swarms, its sites, keep a link to it (addons/fleet).
 
-    routes.py      founding, joining and leaving a fleet, its tokens, and the list of sites
-    tunnels.py     the API of a site, through the hub
-    deployments.py the stacks that the hub gives to its sites; manager/rollouts.py has the rules
-    progress.py    how far each site is with a rollout                                   (pure)
-    images.py      images on their way from the hub to a site
-    records.py     finds the fleet's record for a call
-    process.py     asks the fleet's process on this node
-    conditions.py  what `swarmlet status` says about the fleet                           (pure)
+    routes.py         founding, joining and leaving a fleet, its tokens, and the list of sites
+    tunnels.py        the API of a site, through the hub
+    deployments.py    the stacks that the hub gives to its sites; manager/rollouts.py has the rules
+    progress.py       how far each site is with a rollout                                (pure)
+    images.py         images on their way from the hub to a site
+    records.py        finds the fleet's record for a call
+    processclient.py  asks the fleet's process on this node
+    conditions.py     what `swarmlet status` says about the fleet                        (pure)
 
 What always holds
     - Raft never spans sites, and a site needs its hub for nothing.

@@ -16,7 +16,7 @@ from dataclasses import replace
 from typing import Any
 
 from swarmlet.api.cluster.stacks import NAME
-from swarmlet.api.fleet import process
+from swarmlet.api.fleet import processclient
 from swarmlet.api.fleet.images import pinned
 from swarmlet.api.fleet.progress import orders_of, site_progress
 from swarmlet.api.fleet.records import the_hub
@@ -70,13 +70,13 @@ def _write(state: ClusterState, name: str, found: Mapping[str, Any]) -> dict[str
 
 async def list_all(call: Call) -> Answer:
     the_hub(call)
-    found, state = await process.state(call.node), call.view.state
+    found, state = await processclient.state(call.node), call.view.state
     return json_response([_write(state, name, found) for name in sorted(state.rows(Table.ROLLOUT))])
 
 
 async def inspect(call: Call) -> Answer:
     the_hub(call)
-    found = await process.state(call.node)
+    found = await processclient.state(call.node)
     return json_response(_write(call.view.state, call.params["name"], found))
 
 
@@ -138,7 +138,7 @@ async def _deploy(call: Call) -> None:
 
 async def plan(call: Call) -> Answer:
     revision, rollout = await _read(call)
-    found = await process.state(call.node)
+    found = await processclient.state(call.node)
     sites = site_progress(call.view.state, [revision], rollout, found)
     ready = [row["Name"] for _, row in sites if row["State"] != "offline"]
     waves, taken = [], 0
@@ -151,7 +151,7 @@ async def plan(call: Call) -> Answer:
 
 
 async def advance(call: Call) -> Answer:
-    found, name = await process.state(call.node), call.params["name"]
+    found, name = await processclient.state(call.node), call.params["name"]
 
     def decide(state: ClusterState) -> Rollout:
         rollout, revisions = _find(state, name)

@@ -14,7 +14,7 @@ from dataclasses import replace
 
 import trio
 
-from swarmlet.api.fleet import process
+from swarmlet.api.fleet import processclient
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
 from swarmlet.http.exchange import Answer, ApiError, Response, Send, Streamed
@@ -91,7 +91,7 @@ class _Hub:
         media_type: str | None = None,
         urls: Sequence[str] = (),
     ) -> AsyncIterator[BlobStream]:
-        upstream = Upstream(await process.connect(self._node))
+        upstream = Upstream(await processclient.connect(self._node))
 
         async def chunks(first: bytes) -> AsyncIterator[bytes]:
             if first:

@@ -21,7 +21,7 @@ import secrets
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.api.fleet import deployments, images, process, tunnels
+from swarmlet.api.fleet import deployments, images, processclient, tunnels
 from swarmlet.api.fleet.conditions import write_site, write_sites
 from swarmlet.api.fleet.records import fleet_of, the_hub
 from swarmlet.api.http.call import Call, Route
@@ -61,7 +61,7 @@ def _site(call: Call) -> FleetSite:
 async def inspect(call: Call) -> Answer:
     fleet = fleet_of(call)
     role = "" if fleet is None else "site" if fleet.site else "hub"
-    error = (await process.state(call.node))["Error"] if fleet else ""
+    error = (await processclient.state(call.node))["Error"] if fleet else ""
     fleet = fleet or Fleet()
     settings = {"Addresses": fleet.addresses, "Listen": fleet.listen, "ViewOnly": fleet.view_only}
     return json_response({"Role": role, "Name": fleet.site, **settings, "Error": error})
@@ -73,7 +73,7 @@ async def leave(call: Call) -> list[str]:
     warnings = []
     if fleet.site:
         try:
-            await process.ask_hub(_credentials(fleet), {"Action": "leave"}, LEAVE_SECONDS)
+            await processclient.ask_hub(_credentials(fleet), {"Action": "leave"}, LEAVE_SECONDS)
         except ApiError as exc:
             if exc.status != 403:  # the hub has removed it already
                 warnings.append(f"{exc}; run `swarmlet fleet rm {fleet.site}` there")
@@ -174,12 +174,14 @@ async def admit(call: Call) -> Answer:
 
 async def list_sites(call: Call) -> Answer:
     the_hub(call)
-    found = await process.state(call.node)
+    found = await processclient.state(call.node)
     return await json_list_response(write_sites(call.view, found))
 
 
 async def inspect_site(call: Call) -> Answer:
-    return json_response(write_site(_site(call), await process.state(call.node), call.view.now))
+    return json_response(
+        write_site(_site(call), await processclient.state(call.node), call.view.now)
+    )
 
 
 async def remove_site(call: Call) -> None:
@@ -224,7 +226,7 @@ async def join(call: Call) -> None:
     levels.require(call.view.state, SINCE[Table.FLEET], "fleets")
     request, key = new_request(name)
     greeting = {"Action": "join", "Token": given.text(), "Name": name, "Labels": dict(labels)}
-    answer = await process.ask_hub(
+    answer = await processclient.ask_hub(
         {"Addresses": given.addresses, "Fingerprint": given.fingerprint},
         greeting | {"Request": base64.b64encode(request).decode()},
         JOIN_SECONDS,

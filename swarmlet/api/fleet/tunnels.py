@@ -10,7 +10,7 @@ import json
 from dataclasses import replace
 from urllib.parse import urlencode
 
-from swarmlet.api.fleet import process
+from swarmlet.api.fleet import processclient
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.forwarding import ask_over
 from swarmlet.api.http.rights import SITE_API, SITE_CONNECT, SITE_METHODS, Right
@@ -32,9 +32,11 @@ async def _open(call: Call) -> RawStream:
     user, role = (caller.name, caller.role) if caller else ("swarmlet", UserRole.ADMIN)
     target = f"/sites/{name}?{urlencode({'user': user, 'role': role})}"
     try:
-        upstream = Upstream(await process.connect(call.node))
+        upstream = Upstream(await processclient.connect(call.node))
     except OSError:
-        raise ApiError(502, f"the hub cannot reach its sites: {process.NOT_RUNNING}") from None
+        raise ApiError(
+            502, f"the hub cannot reach its sites: {processclient.NOT_RUNNING}"
+        ) from None
     try:
         if (head := await upstream.request("POST", target, upgrade=True)).is_upgraded:
             return upstream.raw()

@@ -35,7 +35,7 @@ from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, Role, Table
 from swarmlet.util.numerals import is_number
-lazy from swarmlet.api.fleet import process as fleet_process
+lazy from swarmlet.api.fleet import processclient as fleet_process
 
 #: Seconds that the leader has to answer, besides the round trips. They cover an election.
 LEADER_SECONDS = 8.0

@@ -50,7 +50,7 @@ class Site:
     proxies: Mapping[str, Sequence[Mapping[str, str]]] = frozendict()
     stack_activity: Activity | None = None  # only the leader has it
     alert_failures: Mapping[str, AlertFailure] = frozendict()
-    #: In a fleet, the state of its process on the leader (api/fleet/process.py).
+    #: In a fleet, the state of its process on the leader (api/fleet/processclient.py).
     fleet: Mapping[str, Any] | None = None
 
 
