@@ -18,8 +18,9 @@ from swarmlet.adopt.takeover import Takeover
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.common import confirm
 from swarmlet.cli.declare import argument, command, option, pass_app
-from swarmlet.cli.output import human_size, printable
+from swarmlet.cli.output import human_size
 from swarmlet.client.sync import ClientError
+from swarmlet.util.texts import printable
 
 DOCKER_HOST = "unix:///var/run/docker.sock"
 

@@ -9,6 +9,8 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from swarmlet.util.texts import printable
+
 #: Lines of output below a step that runs, and characters of a line.
 LAST_LINES = 6
 LINE_CHARACTERS = 200
@@ -83,7 +85,7 @@ class Tree:
 def _wide(text: str, end: str, width: int) -> str:
     """*text* in one line, with *end* at its right."""
     room = max(10, width - len(end) - 1)
-    text = "".join(char if char.isprintable() else " " for char in text[:LINE_CHARACTERS])
+    text = printable(text[:LINE_CHARACTERS])
     return f"{text[:room]:<{room}}{end}" if end else text[:room]
 
 

@@ -17,7 +17,7 @@ from swarmlet.cli.common import for_each
 from swarmlet.docker.units import human_age
 from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.plainjson import dumps
-from swarmlet.util.texts import shortened
+from swarmlet.util.texts import printable, shortened
 lazy from swarmlet.docker.template import Template, TemplateError
 
 TYPE_CHECKING = False
@@ -157,11 +157,6 @@ def _align(table: list[list[str]]) -> list[str]:
         cells = [cell.ljust(width + GAP) for cell, width in zip(row, widths, strict=True)]
         lines.append("".join(cells).rstrip())
     return lines
-
-
-def printable(text: str) -> str:
-    """What came from elsewhere may hold anything: no line breaks, no escape codes."""
-    return "".join(c if c.isprintable() else " " for c in text)
 
 
 def clean_texts(document: Mapping[str, Any]) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from email.utils import parsedate_to_datetime
 from swarmlet.images.document import read_document
 from swarmlet.images.errors import BadManifest, RegistryError
 from swarmlet.images.http import Response
+from swarmlet.util.texts import printable
 
 #: Characters of a registry's own words that are passed on.
 WORDS_MAX = 300
@@ -29,10 +30,7 @@ async def read_refusal(response: Response) -> tuple[str, str]:
     except RegistryError, BadManifest:
         title = BAD_REQUEST.search(data)
         said = "", title[1].decode(errors="replace") if title else ""
-    code, message = (
-        "".join(letter if letter.isprintable() else " " for letter in text[:WORDS_MAX]).strip()
-        for text in said
-    )
+    code, message = (printable(text[:WORDS_MAX]).strip() for text in said)
     return code, message
 
 

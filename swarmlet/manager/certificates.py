@@ -23,6 +23,7 @@ from swarmlet.model import CERTIFICATE, HostCertificate, Proxy, Table
 from swarmlet.model.issuers import SWARM_CA, is_address, is_host, why_not_by_acme
 from swarmlet.model.proxies import DASHBOARD, INGRESS, certified_name, listeners_of, runs_on
 from swarmlet.model.servercertificates import Validity, read_validity
+from swarmlet.util.texts import printable
 
 MINUTE, HOUR, DAY = 60.0, 3600.0, 86400.0
 #: The part of its lifetime after which a certificate is renewed, as Let's Encrypt advises.
@@ -222,11 +223,10 @@ def failed(
     """An attempt has failed. The order is kept unless it *is_over*: the CA may have issued."""
     asked = retry_after or (LIMITED_PAUSE if is_limited else 0.0)
     usual = PAUSES[min(row.failures, len(PAUSES) - 1)]
-    printable = "".join(letter if letter.isprintable() else " " for letter in error)
     return dataclasses.replace(
         row,
         order=None if is_over else row.order,
-        error=printable[:ERROR_CHARACTERS_MAX],
+        error=printable(error)[:ERROR_CHARACTERS_MAX],
         failures=row.failures + 1,
         completed_at=now,
         pause=max(usual, min(asked, LIMITED_PAUSE_MAX)),

@@ -17,7 +17,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.streams.addresses import format_address
 from swarmlet.util.records import dataclass
-from swarmlet.util.texts import shortened
+from swarmlet.util.texts import printable, shortened
 
 PORT: Final = 7951
 ADDRESSES_MAX, LABELS_MAX = 8, 32
@@ -191,5 +191,4 @@ def _read_stack(fields: Fields) -> dict[str, Any]:
 
 def _plain(text: str, most: int = TEXT_CHARACTERS_MAX) -> str:
     """It is shown in the terminals of the hub's users."""
-    text = shortened(text, most)
-    return text if text.isprintable() else "".join(c if c.isprintable() else " " for c in text)
+    return printable(shortened(text, most))

@@ -17,6 +17,7 @@ from swarmlet.docker.times import parse_moment
 from swarmlet.model.specs import BACKOFF_LIMIT
 from swarmlet.util.numerals import SHORT_ID, is_number
 from swarmlet.util.records import dataclass
+from swarmlet.util.texts import printable
 
 Document: TypeAlias = Mapping[str, Any]
 
@@ -524,4 +525,4 @@ def _bar(step: int) -> str:
 
 
 def _one_line(text: str) -> str:
-    return " ".join("".join(c if c.isprintable() else " " for c in text).split())
+    return " ".join(printable(text).split())

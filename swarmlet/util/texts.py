@@ -1,4 +1,4 @@
-"""Long texts that many objects repeat: kept once in memory, or cut short."""
+"""Texts from elsewhere: kept once in memory, cut short, or made safe for a terminal."""
 
 from __future__ import annotations
 
@@ -21,3 +21,8 @@ def shared_labels(labels: Mapping[str, str]) -> dict[str, str]:
 def shortened(text: str, most: int, whole: bool = False) -> str:
     """Return *text* in at most *most* characters, or *whole*; one that is cut ends with …"""
     return text if whole or len(text) <= most else f"{text[: most - 1]}…"
+
+
+def printable(text: str) -> str:
+    """Return *text* with a space for each line break, escape code or other control character."""
+    return text if text.isprintable() else "".join(c if c.isprintable() else " " for c in text)

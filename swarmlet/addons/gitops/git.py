@@ -24,6 +24,7 @@ from typing import IO
 from swarmlet.addons.gitops.source import SourceError
 from swarmlet.files.memfd import memory_file
 from swarmlet.model.gitsource import transport_of
+from swarmlet.util.texts import printable
 
 #: The download of one commit, one file of it, and git's memory.
 PACK_BYTES_MAX, FILE_BYTES_MAX, MEMORY_BYTES_MAX = 100 << 20, 4 << 20, 512 << 20
@@ -197,10 +198,8 @@ class Remote:
                 return cause
         if "Token" in self._credentials:
             text = text.replace(self._login(), "***").replace(self._credentials["Token"], "***")
-        printable = "".join(
-            one if one.isprintable() else " " for one in text.replace("fatal: ", "")
-        )
-        return " ".join(printable.split())[:ERROR_BYTES_MAX] or f"git has ended with code {code}"
+        words = printable(text.replace("fatal: ", "")).split()
+        return " ".join(words)[:ERROR_BYTES_MAX] or f"git has ended with code {code}"
 
 
 def _in_memory(stack: ExitStack, text: str) -> IO[bytes]:
