@@ -213,6 +213,7 @@ class Alerting:
 
     async def _report_outage(self, alert: Alert, one: _Tracked[OutageTracker], found: str) -> None:
         tracker = one.tracker
+        self._store_outage(one)
         if (message := tracker.due(alert, trio.current_time(), time.time())) is not None:
             tracker.is_sending = True
             try:
@@ -222,8 +223,11 @@ class Alerting:
                     await self._send(alert, tracker, message, found)
             finally:
                 tracker.is_sending = False
-        if tracker.state != one.stored:
-            one.stored = tracker.state
+            self._store_outage(one)
+
+    def _store_outage(self, one: _Tracked[OutageTracker]) -> None:
+        if one.tracker.state != one.stored:
+            one.stored = one.tracker.state
             self._store_outages()
 
     async def _ask_claims(self, name: str) -> Sequence[Claim]:

@@ -72,8 +72,13 @@ async def test_each_incident_gets_one_message_and_one_more_at_its_end(tmp_path, 
         await wait_told("node-down/h1", "firing")
         await eventually(lambda: nothing_waits(h2))
 
+        def sent_by_h3():
+            return h3.log.read_text().count("alert sent")
+
+        sent = sent_by_h3()
         await h2.kill()
         await wait_told("no-leader", "firing")
+        await eventually(sent_by_h3, until=lambda count: count > sent)  # it has the answer
         await h3.stop_daemon()  # it remembers what it has sent
         for host in h3, h1, h2:
             if not host.running:
