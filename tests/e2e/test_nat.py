@@ -169,7 +169,7 @@ async def test_networks_follow_a_node_that_is_advertised_by_a_domain() -> None:
             s.nodes, until=lambda nodes: nodes["h2"]["Status"]["Addr"] == h2.address, within=60
         )
         await h2.run("ip", "address", "del", f"{before}/24", "dev", "eth0")
-        assert await s.ask(h1) == answer
+        await s.ask_until(h1, {answer})  # the tunnel to the new address needs a handshake
 
 
 async def test_the_join_command_has_the_managers_domain_for_the_host_to_keep() -> None:
