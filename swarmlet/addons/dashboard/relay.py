@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import zlib
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -28,6 +29,8 @@ from swarmlet.http.exchange import (
 from swarmlet.http.upstream import Broken, Head, Upstream, end_to_end
 from swarmlet.streams.splice import splice
 from swarmlet.util.waiting import Stopped, run_until, wait_any
+
+logger = logging.getLogger(__name__)
 
 #: Smaller answers fit into a packet as they are.
 COMPRESS_FROM_BYTES = 1024
@@ -100,8 +103,9 @@ class _Upload:
                 await self._send()
         except ApiError as exc:
             self.error = exc
-        except Exception as exc:  # no request may end the nursery that all share
-            self.error = ApiError(400, f"the request cannot be passed on: {type(exc).__name__}")
+        except Exception:  # no request may end the nursery that all share
+            logger.exception("request not passed on")
+            self.error = ApiError(500, "the request cannot be passed on; see the daemon's log")
         finally:
             self._ended.set()
 
