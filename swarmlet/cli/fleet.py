@@ -185,15 +185,18 @@ def _row(site: Mapping[str, Any], now: float) -> dict[str, str]:
         "Verdict": site["Verdict"],
         "Nodes": f"{site['ReadyNodes']}/{site['Nodes']}" if site["Nodes"] else "",
         "Stacks": ", ".join(
-            f"{name} {one['Revision']}"
-            + ("" if one["State"] == "deployed" else f" ({one['State']})")
+            f"{name} {one['Revision']}{_unless_deployed(one)}"
             for name, one in sorted(site["Stacks"].items())
         ),
-        "Version": site["Version"],
+        "Version": site["Version"] + _unless_deployed(site["Upgrade"]),
         "LastSeen": ago if is_silent else "now",
         "Labels": ",".join(f"{key}={value}" for key, value in sorted(site["Labels"].items())),
         "Problem": shortened(problems[0], 60) if problems and not is_silent else "",
     }
+
+
+def _unless_deployed(rollout: Mapping[str, Any] | None) -> str:
+    return f" ({rollout['State']})" if rollout and rollout["State"] != "deployed" else ""
 
 
 @command(help="Show sites and their last reports, as JSON.\n\nswarmlet fleet inspect shop07")

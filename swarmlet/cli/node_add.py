@@ -265,7 +265,7 @@ def add(
     a failure, run it again.
 
     swarmlet node add root@10.0.0.6 root@10.0.0.7
-    swarmlet node add --witness pi@10.0.0.8 --package swarmlet_0.3.0_arm64.deb
+    swarmlet node add --witness pi@10.0.0.8 --package swarmlet_1.0.0_arm64.deb
     """
     if not all(targets):
         raise Misuse("an address is empty")

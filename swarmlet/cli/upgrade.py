@@ -46,7 +46,7 @@ def upgrade(app: App, files: tuple[str, ...], **options: Any) -> None:
     Give a .deb or an archive for each architecture. Without one, it shows the state of the last
     upgrade. A node that does not become healthy goes back, and the upgrade halts.
 
-    swarmlet upgrade swarmlet_0.3.1_amd64.deb
+    swarmlet upgrade swarmlet_1.0.1_amd64.deb
     swarmlet upgrade --rollback
     """
     actions = [name for name in ("rollback", "finalize") if options[name]]
@@ -56,7 +56,7 @@ def upgrade(app: App, files: tuple[str, ...], **options: Any) -> None:
         if options[name] and not files:
             raise Misuse(f"--{name} needs a package")
     if files:
-        packages = {file: _describe(file) for file in files}
+        packages = {file: describe_package(file) for file in files}
         order = {name.capitalize(): options[name] for name in ("hold", "timeout", "monitor")}
         order["Packages"] = list(packages.values())
         planned = app.client.post(PATH, order, plan=True)  # it refuses before a long upload
@@ -65,8 +65,7 @@ def upgrade(app: App, files: tuple[str, ...], **options: Any) -> None:
             _show_nodes(planned, {"receiving": "pending"})
             return
         for file, package in packages.items():
-            progress(f"sending {file} to the leader")
-            _upload(app, file, package)
+            upload_package(app, PATH, file, package)
         app.client.post(PATH, order)
     elif actions:
         app.client.post(f"{PATH}/{actions[0]}")
@@ -79,7 +78,7 @@ def upgrade(app: App, files: tuple[str, ...], **options: Any) -> None:
     emit(_summary(status))
 
 
-def _describe(file: str) -> dict[str, Any]:
+def describe_package(file: str) -> dict[str, Any]:
     path = Path(file)
     try:
         manifest = read_manifest_untrusted(path)
@@ -99,8 +98,9 @@ def _describe(file: str) -> dict[str, Any]:
     }
 
 
-def _upload(app: App, file: str, package: dict[str, Any]) -> None:
-    target, query = f"{PATH}/packages/{package['Digest']}", {"size": package["Size"]}
+def upload_package(app: App, path: str, file: str, package: dict[str, Any]) -> None:
+    progress(f"sending {file} to the leader")
+    target, query = f"{path}/packages/{package['Digest']}", {"size": package["Size"]}
     with Path(file).open("rb") as body:
         b"".join(app.client.stream("PUT", target, body=body, query=query))
 
@@ -171,6 +171,8 @@ def _summary(status: Any) -> str:
         when = "only by `swarmlet upgrade --finalize`"
         if status["FinalizesAt"]:
             when = f"at {status['FinalizesAt'][:16].replace('T', ' ')} UTC, or by --finalize"
+        elif status["AwaitsFleet"] and not status["Hold"]:
+            when = "when the fleet's upgrade is complete, or by --finalize"
         elif not status["Hold"]:
             when = "a day after all nodes are healthy on it, or by --finalize"
         return f"Upgraded to {version}. It is finalized {when}; until then --rollback undoes it."

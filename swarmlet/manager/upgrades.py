@@ -149,8 +149,16 @@ def finalize(upgrade: Upgrade) -> Upgrade:
 # What the leader does.
 
 
-def next_step(upgrade: Upgrade, hosts: Sequence[Host], now: float, unsettled: str = "") -> Step:
-    """*unsettled* names something else that should be well before a node restarts."""
+def next_step(
+    upgrade: Upgrade,
+    hosts: Sequence[Host],
+    now: float,
+    unsettled: str = "",
+    *,
+    is_held: bool = False,
+) -> Step:
+    """*unsettled* names something else that should be well before a node restarts. While it
+    *is_held*, the upgrade is not finalized by itself."""
     if upgrade.halted or upgrade.is_over:
         return Wait()
     if upgrade.node:
@@ -164,7 +172,7 @@ def next_step(upgrade: Upgrade, hosts: Sequence[Host], now: float, unsettled: st
     if is_patient and silent and (pending or upgrade.phase in (UPGRADING, ROLLING_BACK)):
         return Wait(f"{silent[0].name} does not answer")
     if not pending:
-        return _conclude(upgrade, hosts, now)
+        return Wait() if is_held and upgrade.phase is UPGRADED else _conclude(upgrade, hosts, now)
     host = pending[0]
     if not is_going_back(upgrade) and (step := _distribute(upgrade, hosts, host)):
         return step
@@ -209,7 +217,8 @@ def is_going_back(upgrade: Upgrade) -> bool:
 
 def finalizes_at(upgrade: Upgrade) -> float:
     """0 if it is not going to be finalized by itself, as things are."""
-    is_counting = upgrade.phase is UPGRADED and not (upgrade.hold or upgrade.halted)
+    is_held = upgrade.hold or upgrade.awaits_fleet or upgrade.halted
+    is_counting = upgrade.phase is UPGRADED and not is_held
     return upgrade.completed_at + FINALIZE_AFTER if is_counting and upgrade.completed_at else 0.0
 
 

@@ -31,6 +31,8 @@ SEVERITIES: Final = "note", "warning", "critical"
 #: does not count as a failure.
 SOURCE, IMAGES_MISSING = "fleet", "its images have not arrived yet"
 STACKS_MAX: Final = 16
+#: The name of the rollout that upgrades swarmlet itself. No stack of a fleet may have it.
+UPGRADE: Final = "swarmlet"
 #: Together they fit into the settings of a followed stack.
 PROJECT_CHARACTERS_MAX, VARIABLES_CHARACTERS_MAX = 96 << 10, 16 << 10
 STACK_STATES: Final = "deploying", "deployed", "unhealthy", "failed"
@@ -162,7 +164,7 @@ def read_report_untrusted(document: Any) -> dict[str, Any]:
         {name: _plain(one.text(name)) for name in ("ID", "Severity", "Summary", "Cause")}
         for one in fields.children("Conditions")[:CONDITIONS_MAX]
     ]
-    verdict = fields.text("Verdict")
+    verdict, upgrade = fields.text("Verdict"), fields.child("Upgrade")
     stacks = list(fields.field("Stacks").members().items())[:STACKS_MAX]
     if verdict not in ("well", *SEVERITIES[1:]):
         raise SpecError("Verdict", "is not known")
@@ -174,7 +176,14 @@ def read_report_untrusted(document: Any) -> dict[str, Any]:
         "ReadyNodes": fields.integer("ReadyNodes", least=0),
         "ViewOnly": fields.flag("ViewOnly"),
         "Stacks": {_plain(name, 63): _read_stack(Fields(one.value)) for name, one in stacks},
+        "Upgrade": None if upgrade is None else _read_stack(upgrade),
     }
+
+
+def rollouts_in(report: Mapping[str, Any]) -> dict[str, Any]:
+    """How far a site is with each rollout, by its name. *report* may be empty."""
+    upgrade = report.get("Upgrade")
+    return {**report.get("Stacks", {}), **({UPGRADE: upgrade} if upgrade else {})}
 
 
 def _read_stack(fields: Fields) -> dict[str, Any]:

@@ -862,7 +862,8 @@ class FleetSite:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FleetRevision:
-    """A Compose project that the hub gives to sites (manager/rollouts.py)."""
+    """A Compose project that the hub gives to sites (manager/rollouts.py), or a release of
+    swarmlet (manager/siteupgrades.py)."""
 
     table: ClassVar[Table] = Table.FLEET_REVISION
 
@@ -880,6 +881,8 @@ class FleetRevision:
     serial: int = 0
     is_complete: bool = False  # its rollout is, so each site that it selects gets it
     withdrawn: int = 0  # the serial number of its rollback
+    release: str = ""  # of an upgrade, whose images hold its packages
+    upgrade_request: str = ""  # the body of POST /swarmlet/upgrade for each site
 
 
 class RolloutPhase(enum.StrEnum):
@@ -1091,6 +1094,9 @@ class Upgrade:
     hold: bool = False  # it is not finalized by itself
     completed_at: float = 0.0  # when every node was first healthy on the new version
     is_over: bool = False  # no node has anything left to do
+    order: str = ""  # the ID of the last order of a fleet's hub that applies to it
+    awaits_fleet: bool = False  # it is not finalized by itself before that rollout is complete
+    known_problems: tuple[str, ...] = ()  # the services that were not well before it began
 
 
 Object: TypeAlias = (

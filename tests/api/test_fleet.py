@@ -24,6 +24,7 @@ from swarmlet.model.fleet import CONDITIONS_MAX, FOLDER, parse_token, sign_expir
 from swarmlet.streams.splice import splice_equals
 from tests.api.fake import H1, H2
 from tests.api.signedin import Gated
+from tests.api.test_upgrade import DATA, DIGEST, PACKAGE
 from tests.lab import eventually
 
 PATH = "/swarmlet/fleet"
@@ -252,13 +253,44 @@ async def test_a_site_gets_only_its_own_variables_and_the_blobs_of_its_own_image
     await orders.load()
     report = {"ViewOnly": False, "Stacks": {}}
     assert orders.message_for("a", report)["Variables"] == {"KEY": "s3cret-a"}
-    assert orders.message_for("b", report) == {"Stacks": [], "Orders": {}, "Variables": {}}
+    assert not any(orders.message_for("b", report).values())
     assert orders.message_for("a", report | {"ViewOnly": True}) is None
     gated = Gated(fleet.api)
     token = await gated.add("otto", "operator")
     assert (await gated.ask(token, "GET", f"{PATH}/orders")).status == 403
     for path in f"{PATH}/sites", f"{PATH}/stacks", "/swarmlet/history":
         assert "s3cret" not in repr(await fleet.ask("GET", path))
+
+
+async def test_a_package_goes_only_to_admitted_sites_that_do_not_run_a_newer_version(fleet):
+    for name, version in ("a", "10.0"), ("b", "1.0"), ("c", "1.0"):
+        await fleet.link(await fleet.join(name), WELL | {"Version": version})
+    await fleet.wait_for(a="well", b="well", c="well")
+    start, body = partial(fleet.ask, "POST", f"{PATH}/upgrade"), {"Packages": [PACKAGE]}
+    plan = await fleet.ask("POST", f"{PATH}/upgrade/plan", body)
+    assert (plan["Waves"], plan["Ahead"]) == ([["b"], [], ["c"]], ["a"])
+    upload = f"{PATH}/upgrade/packages/{DIGEST}?size={len(DATA)}"
+    for wrong in DATA[::-1], DATA[:9]:
+        assert 400 <= (await fleet.api.call("PUT", upload, body=wrong)).status < 600
+    with pytest.raises(Refused, match="has not been uploaded"):
+        await start(body)
+    assert (await fleet.api.call("PUT", upload, body=DATA)).status == 200
+    with pytest.raises(Refused, match="does not have 9 bytes"):
+        await start({"Packages": [PACKAGE | {"Size": 9}]})
+    with pytest.raises(Refused, match="is that of `swarmlet fleet upgrade`"):
+        await fleet.ask("POST", f"{PATH}/stacks/swarmlet", {"Project": "x"})
+    assert await start(body) == {"Revision": 1}
+
+    async def states():
+        rollout = await fleet.ask("GET", f"{PATH}/stacks/swarmlet")
+        return [site["State"] for site in rollout["Sites"]]
+
+    await eventually(states, until=lambda found: found == ["ahead", "deploying", "waiting"])
+    replies = [await fleet.api.call("GET", f"{PATH}/sites/{one}/blobs/{DIGEST}") for one in "abc"]
+    assert [reply.status for reply in replies] == [404, 200, 404]
+    assert replies[1].text.partition(b"\n")[2] == DATA
+    with pytest.raises(Refused, match="takes no orders"):
+        await fleet.ask("POST", f"{PATH}/upgrade/order", {"ID": "1.1.0", "Request": body})
 
 
 async def archive_of(name):

@@ -6,6 +6,7 @@
     site.py         on a site's leader: dials the hub, reports, and serves the hub's tunnels
     orders.py       on the hub: sends each site its orders and blobs, and keeps rollouts going
     stacks.py       on a site: stores the orders as followed stacks, and tells how far they are
+    upgrade.py      on a site: the same for an order to upgrade swarmlet
     project.py      the files of a Compose project, which each site translates for itself
     greeting.py     TLS, and the one request and answer with which a connection begins
     multiplexer.py  many byte streams over that connection, as HTTP/2 streams

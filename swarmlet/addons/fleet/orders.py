@@ -15,6 +15,7 @@ from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError
 from swarmlet.http.upstream import Broken
 from swarmlet.images.reference import is_blob_digest
+from swarmlet.model.fleet import UPGRADE, rollouts_in
 from swarmlet.util.waiting import Notifier, wait_any
 
 #: Between two steps of a rollout, and after a request for a blob that was refused.
@@ -30,7 +31,7 @@ class LatestReport:
         self._since: dict[tuple[str, str], float] = {}  # by the stack and the ID of its order
 
     def take(self, report: dict[str, Any]) -> None:
-        stacks, now = report["Stacks"].items(), trio.current_time()
+        stacks, now = rollouts_in(report).items(), trio.current_time()
         healthy = ((name, one["ID"]) for name, one in stacks if one["State"] == "deployed")
         self.report, self._since = report, {key: self._since.get(key, now) for key in healthy}
         self.changed.ring()
@@ -62,18 +63,24 @@ class Orders:
             await trio.sleep(STEP_SECONDS)
 
     def message_for(self, site: str, report: Mapping[str, Any]) -> dict[str, Any] | None:
-        """Only the orders that the site does not report yet, since a project may be large."""
+        """Only those stacks that the site does not report yet, since a project may be large."""
         if not (self._known and report and site in self._known["Sites"]) or report["ViewOnly"]:
             return None
         own, revisions = self._known["Sites"][site], self._known["Revisions"]
-        new = {
+        orders = {
             name: {"ID": order["ID"], **revisions[order["Revision"]]}
             for name, order in own["Orders"].items()
+        }
+        upgrade = orders.pop(UPGRADE, None)
+        new = {
+            name: order
+            for name, order in orders.items()
             if report["Stacks"].get(name, {}).get("ID") != order["ID"]
         }
         # It keeps following a stack for which it has no order now, as while a rollout is halted.
-        names = sorted({*own["Orders"], *(report["Stacks"].keys() & self._known["Stacks"].keys())})
-        return {"Stacks": names, "Orders": new, "Variables": own["Variables"] if new else {}}
+        names = sorted({*orders, *(report["Stacks"].keys() & self._known["Stacks"].keys())})
+        variables = own["Variables"] if new else {}
+        return {"Stacks": names, "Orders": new, "Variables": variables, "Upgrade": upgrade}
 
     async def send(self, site: str, channel: Channel, reports: LatestReport) -> None:
         """Return when the link has ended."""

@@ -20,12 +20,13 @@ from swarmlet import VERSION
 from swarmlet.addons.fleet import greeting
 from swarmlet.addons.fleet.multiplexer import Channel, Multiplexer
 from swarmlet.addons.fleet.stacks import Stacks
+from swarmlet.addons.fleet.upgrade import Upgrade
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError
 from swarmlet.http.exchange import Answer, ApiError, Request, Send, Streamed, json_response
 from swarmlet.http.listeners import serve_unix
 from swarmlet.http.serving import contained
-from swarmlet.model.fleet import PROCESS_SOCKET, TUNNEL_SOCKET, read_report_untrusted
+from swarmlet.model.fleet import PROCESS_SOCKET, TUNNEL_SOCKET, read_report_untrusted, rollouts_in
 from swarmlet.streams.splice import splice
 from swarmlet.util.waiting import Notifier, wait_any
 
@@ -54,12 +55,14 @@ class Agent:
         self._view_only = credentials["ViewOnly"]
         self._error = "it is connecting"
         self._stacks = Stacks(daemon, credentials["Name"])
+        self._upgrade = Upgrade(daemon)
         self._offer, self._offered = trio.open_memory_channel[tuple[Channel, trio.Event]](0)
         self._ordered = Notifier()
 
     async def run(self, folder: Path) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(serve_unix, folder / PROCESS_SOCKET, self._respond)
+            nursery.start_soon(self._upgrade.fetch_packages)
             backoff = BACKOFF_MIN
             while True:
                 began, pause = trio.current_time(), 0.0
@@ -144,7 +147,7 @@ class Agent:
             rung = self._ordered.rung
             if (report := await self._report()) != sent:
                 await greeting.send(channel, sent := report)
-            is_busy = any(one["State"] == "deploying" for one in report["Stacks"].values())
+            is_busy = any(one["State"] == "deploying" for one in rollouts_in(report).values())
             with trio.move_on_after(BUSY_LOOK_SECONDS if is_busy else LOOK_SECONDS):
                 await self._ordered.wait_beyond(rung)
 
@@ -153,19 +156,23 @@ class Agent:
             message = await greeting.receive(channel, ORDERS_BYTES_MAX)
             if not self._view_only:
                 self._stacks.message = message
+                self._upgrade.take(message.get("Upgrade"))
                 self._ordered.ring()
 
     async def _report(self) -> dict[str, Any]:
-        follows, stacks = {}, {}
+        follows, stacks, upgrade = {}, {}, None
         with trio.move_on_after(STATUS_SECONDS), suppress(ClientError):  # the status says why
             follows = await self._stacks.update()
         try:
             status = await self._daemon.ask("GET", "/swarmlet/status", seconds=STATUS_SECONDS)
             if status["Source"] == "leader":  # no other knows whether they are healthy
                 stacks = self._stacks.report(follows, status["Conditions"])
+                with trio.move_on_after(STATUS_SECONDS), suppress(ClientError):
+                    upgrade = await self._upgrade.step(status["Conditions"])
         except ClientError as exc:
             summary = "the daemon of the manager with the link does not answer"
             lost = {"ID": "no-daemon", "Severity": "critical", "Summary": summary}
             status = {"Verdict": "critical", "Conditions": [lost | {"Cause": str(exc)}]}
         own = {"Version": VERSION, "ViewOnly": self._view_only, "Stacks": stacks}
+        own["Upgrade"] = upgrade
         return read_report_untrusted(status | (status.get("Overview") or {}) | own)

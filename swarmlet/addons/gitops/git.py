@@ -198,8 +198,8 @@ class Remote:
                 return cause
         if "Token" in self._credentials:
             text = text.replace(self._login(), "***").replace(self._credentials["Token"], "***")
-        words = printable(text.replace("fatal: ", "")).split()
-        return " ".join(words)[:ERROR_BYTES_MAX] or f"git has ended with code {code}"
+        text = printable(text.replace("fatal: ", ""))
+        return " ".join(text.split())[:ERROR_BYTES_MAX] or f"git has ended with code {code}"
 
 
 def _in_memory(stack: ExitStack, text: str) -> IO[bytes]:

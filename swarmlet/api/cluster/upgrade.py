@@ -46,7 +46,8 @@ async def inspect(call: Call) -> Answer:
 
 
 def _write(upgrade: Upgrade, hosts: list[Host], view: View) -> dict[str, Any]:
-    step, due = upgrader.next_step(upgrade, hosts, view), upgrades.finalizes_at(upgrade)
+    step = upgrader.next_step(upgrade, hosts, view)
+    due = 0.0 if upgrader.is_rollout_halted(view) else upgrades.finalizes_at(upgrade)
     return {
         "Version": upgrade.release,
         "Phase": upgrade.phase,
@@ -55,6 +56,7 @@ def _write(upgrade: Upgrade, hosts: list[Host], view: View) -> dict[str, Any]:
         # Nothing is under way, and nothing is going to be until a node comes or a user asks.
         "Idle": step == upgrades.Wait(),
         "Hold": upgrade.hold,
+        "AwaitsFleet": upgrade.awaits_fleet or upgrader.is_rollout_halted(view),
         "HealthySince": timestamp(upgrade.completed_at) if upgrade.completed_at else None,
         "FinalizesAt": timestamp(due) if due else None,
         "Nodes": [_write_node(upgrade, host, step) for host in hosts],
@@ -80,27 +82,28 @@ def _write_node(upgrade: Upgrade, host: Host, step: upgrades.Step) -> dict[str, 
 
 
 async def start(call: Call) -> Answer:
-    asked, levels = _read(Fields(await call.request.body.json()))
+    asked, levels = read_request(Fields(await call.request.body.json()))
     hosts = await upgrader.survey(call.node, call.control.view)
-
-    def started(view: View) -> Upgrade:
-        assert view.state.cluster is not None
-        before, level = upgrader.stored(view), view.state.cluster.level
-        upgrade = upgrades.start(before, asked, hosts, cluster_level=level, levels=levels)
-        return replace(upgrade, created_at=view.now, updated_at=view.now)
-
     view = call.control.view
-    planned = started(view)
+    planned = started(view, asked, hosts, levels)
     if call.request.query.flag("plan"):
         return json_response(_write(planned, hosts, view) | {"Waiting": ""})
     for package in asked.packages:
         if not any(host.has(package) for host in hosts):
             raise ApiError(409, f"the package {package.digest} has not been uploaded")
-    await call.control.change(lambda view, draft: draft.put(started(view)))
+    await call.control.change(lambda view, draft: draft.put(started(view, asked, hosts, levels)))
     return Response(202)
 
 
-def _read(fields: Fields) -> tuple[Upgrade, range]:
+def started(view: View, asked: Upgrade, hosts: list[Host], levels: range) -> Upgrade:
+    """Return the record that begins the upgrade. Raises ControlError."""
+    assert view.state.cluster is not None
+    before, level = upgrader.stored(view), view.state.cluster.level
+    upgrade = upgrades.start(before, asked, hosts, cluster_level=level, levels=levels)
+    return replace(upgrade, created_at=view.now, updated_at=view.now)
+
+
+def read_request(fields: Fields) -> tuple[Upgrade, range]:
     """The client tells what the packages' manifests say. Each node checks what it unpacks."""
     packages: dict[str, Package] = {}
     releases = set()

@@ -28,7 +28,8 @@ from swarmlet.manager import upgrades
 from swarmlet.manager.errors import ControlError, Unavailable
 from swarmlet.manager.upgrades import UPGRADE_ID, Copy, Host, Report, Step
 from swarmlet.manager.view import View
-from swarmlet.model import Node, Role, Table, Upgrade
+from swarmlet.model import Node, Role, RolloutPhase, Table, Upgrade
+from swarmlet.model.fleet import UPGRADE
 from swarmlet.util.waiting import for_each
 
 logger = logging.getLogger(__name__)
@@ -114,7 +115,13 @@ def next_step(upgrade: Upgrade, hosts: list[Host], view: View) -> Step:
     """A restart interrupts a node's copies of volumes, which should catch up before the next."""
     behind = [one["Name"] for one in describe_all(view) if one["Status"]["Health"] == "degraded"]
     unsettled = f"volume {behind[0]} is degraded" if behind else ""
-    return upgrades.next_step(upgrade, hosts, view.now, unsettled)
+    return upgrades.next_step(upgrade, hosts, view.now, unsettled, is_held=is_rollout_halted(view))
+
+
+def is_rollout_halted(view: View) -> bool:
+    """While the upgrade of its sites is halted, a hub keeps its own way back too."""
+    rollout = view.state.find(Table.ROLLOUT, UPGRADE)
+    return rollout is not None and rollout.phase is RolloutPhase.HALTED
 
 
 async def survey(own: LocalNode, view: View) -> list[Host]:

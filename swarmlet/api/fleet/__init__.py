@@ -3,6 +3,8 @@
     routes.py         founding, joining and leaving a fleet, its tokens, and the list of sites
     tunnels.py        the API of a site, through the hub
     deployments.py    the stacks that the hub gives to its sites; manager/rollouts.py has the rules
+    upgrades.py       the releases of swarmlet that it gives to them in the same way
+    siteupgrade.py    a site's side of that; manager/siteupgrades.py has the rules
     progress.py       how far each site is with a rollout                                (pure)
     images.py         images on their way from the hub to a site
     records.py        finds the fleet's record for a call

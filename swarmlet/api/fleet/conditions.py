@@ -10,7 +10,9 @@ from swarmlet.docker.times import timestamp
 from swarmlet.manager.view import View
 from swarmlet.model import Fleet, FleetSite, RolloutPhase, Table
 
-_NO_REPORT = frozendict(Conditions=(), Version="", Nodes=0, ReadyNodes=0, ViewOnly=False, Stacks={})
+_NO_REPORT: Mapping[str, Any] = frozendict(
+    Conditions=(), Version="", Nodes=0, ReadyNodes=0, ViewOnly=False, Stacks={}, Upgrade=None
+)
 #: The order of a list: sites with problems come first.
 VERDICTS = "critical", "silent", "warning", "well"
 

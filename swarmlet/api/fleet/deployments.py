@@ -11,6 +11,7 @@ For the hub's process: POST .../{name}/advance, and GET /swarmlet/fleet/orders.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -32,7 +33,7 @@ from swarmlet.manager import rollouts
 from swarmlet.manager.rollouts import COMPLETE, HALTED, PAUSED, ROLLED_BACK, ROLLING, Standing
 from swarmlet.manager.view import View
 from swarmlet.model import FleetRevision, Rollout, Table
-from swarmlet.model.fleet import PROJECT_CHARACTERS_MAX, STACKS_MAX, check_labels
+from swarmlet.model.fleet import PROJECT_CHARACTERS_MAX, STACKS_MAX, UPGRADE, check_labels
 from swarmlet.model.stacks import TIMEOUT_SECONDS
 
 _PATH = "/swarmlet/fleet/stacks"
@@ -45,7 +46,7 @@ BANDWIDTH_MIN = 1024
 def _find(state: ClusterState, name: str) -> tuple[Rollout, list[FleetRevision]]:
     if (rollout := state.find(Table.ROLLOUT, name)) is None:
         raise ApiError(
-            404, f"the fleet has no stack {name[:70]}; see `swarmlet fleet rollout status`"
+            404, f"the fleet has no rollout of {name[:70]}; see `swarmlet fleet rollout status`"
         )
     return rollout, rollouts.by_stack(state)[name]
 
@@ -56,6 +57,7 @@ def _write(state: ClusterState, name: str, found: Mapping[str, Any]) -> dict[str
     return {
         "Name": name,
         "Revision": rollout.number,
+        "Release": revisions[-1].release,
         "Phase": rollout.phase,
         "Message": rollout.message,
         "CreatedAt": timestamp(revisions[-1].created_at),
@@ -88,29 +90,32 @@ async def _read(call: Call) -> tuple[FleetRevision, Rollout]:
         raise ApiError(
             400, f"{name[:70]!r} is not the name of a stack: use letters, digits, - and _"
         )
+    if name == UPGRADE:
+        raise ApiError(400, f"the name {name} is that of `swarmlet fleet upgrade`; choose another")
+    revision, rollout = read_rollout(fields, name)
     images, project = fields.texts("Images"), fields.text("Project")
-    selector = check_labels(fields.text_map("Selector"), is_selector=True)
-    waves = rollouts.parse_waves(fields.text("Waves") or "1,25%,100%")
-    soak, timeout = fields.seconds("Soak", 60.0), fields.seconds("Timeout") or TIMEOUT_SECONDS
-    bandwidth = fields.integer("Bandwidth", least=0)
+    timeout = fields.seconds("Timeout") or TIMEOUT_SECONDS
     fields.done()
     if not 0 < len(project) <= PROJECT_CHARACTERS_MAX or not project.isascii():
         raise SpecError("Project", "is missing, or its files have more than 70 KB when compressed")
     if len(images) > IMAGES_MAX:
         raise SpecError("Images", f"a stack of a fleet has at most {IMAGES_MAX}")
-    if soak > 31 * DAY or timeout > DAY:
-        raise SpecError("Soak", "must be at most 31 days, and Timeout at most a day")
+    if timeout > DAY:
+        raise SpecError("Timeout", "must be at most a day")
+    digests = frozendict({image: await pinned(call, image) for image in images})
+    return replace(revision, project=project, images=digests, timeout=timeout), rollout
+
+
+def read_rollout(fields: Fields, name: str) -> tuple[FleetRevision, Rollout]:
+    """Read what the rollouts of a stack and of an upgrade have in common. Raises SpecError."""
+    selector = check_labels(fields.text_map("Selector"), is_selector=True)
+    waves = rollouts.parse_waves(fields.text("Waves") or "1,25%,100%")
+    soak, bandwidth = fields.seconds("Soak", 60.0), fields.integer("Bandwidth", least=0)
+    if soak > 31 * DAY:
+        raise SpecError("Soak", "must be at most 31 days")
     if 0 < bandwidth < BANDWIDTH_MIN:
         raise SpecError("Bandwidth", f"must be at least {BANDWIDTH_MIN} bytes a second")
-    revision = FleetRevision(
-        id="",
-        stack=name,
-        selector=selector,
-        project=project,
-        images=frozendict({image: await pinned(call, image) for image in images}),
-        timeout=timeout,
-        bandwidth=bandwidth,
-    )
+    revision = FleetRevision(id="", stack=name, selector=selector, bandwidth=bandwidth)
     return revision, Rollout(id=name, waves=waves, soak=soak)
 
 
@@ -118,36 +123,46 @@ async def _deploy(call: Call) -> None:
     revision, rollout = await _read(call)
 
     def step(view: View, draft: Draft) -> str:
-        stacks = rollouts.by_stack(view.state)
-        earlier = stacks.get(rollout.id, [])
-        if not earlier and len(stacks) >= STACKS_MAX:
+        if len(view.state.rows(Table.ROLLOUT).keys() - {UPGRADE, rollout.id}) >= STACKS_MAX:
             raise ApiError(409, f"a fleet has at most {STACKS_MAX} stacks")
-        number, serial = earlier[-1].number + 1 if earlier else 1, view.state.index
-        new = replace(revision, id=f"{rollout.id}/{number}", number=number, serial=serial)
-        obsolete = rollouts.obsolete([*earlier, new])
-        if new.selector and len(earlier) - len(obsolete) >= REVISIONS_MAX:
-            raise ApiError(409, f"the stack has {REVISIONS_MAX} revisions; deploy one without --to")
-        for row in obsolete:
-            draft.delete(row)
-        draft.put(replace(new, created_at=view.now, updated_at=view.now))
-        draft.put(replace(rollout, number=number, serial=serial))
-        return str(number)
+        return begin(view, draft, revision, rollout)
 
     await call.control.change(step)
 
 
+def begin(view: View, draft: Draft, revision: FleetRevision, rollout: Rollout) -> str:
+    """Store *revision* as the newest, with its rollout, and return its number."""
+    earlier = rollouts.by_stack(view.state).get(rollout.id, [])
+    number, serial = earlier[-1].number + 1 if earlier else 1, view.state.index
+    new = replace(revision, id=f"{rollout.id}/{number}", number=number, serial=serial)
+    obsolete = rollouts.obsolete([*earlier, new])
+    if new.selector and len(earlier) - len(obsolete) >= REVISIONS_MAX:
+        reason = f"{rollout.id} has {REVISIONS_MAX} revisions; roll one out without --to"
+        raise ApiError(409, reason)
+    for row in obsolete:
+        draft.delete(row)
+    draft.put(replace(new, created_at=view.now, updated_at=view.now))
+    draft.put(replace(rollout, number=number, serial=serial))
+    return str(number)
+
+
 async def plan(call: Call) -> Answer:
-    revision, rollout = await _read(call)
+    return json_response(await write_plan(call, *await _read(call)))
+
+
+async def write_plan(call: Call, revision: FleetRevision, rollout: Rollout) -> dict[str, Any]:
     found = await processclient.state(call.node)
     sites = site_progress(call.view.state, [revision], rollout, found)
-    ready = [row["Name"] for _, row in sites if row["State"] != "offline"]
+    offline = [row["Name"] for _, row in sites if row["State"] == "offline"]
+    ahead = [row["Name"] for _, row in sites if row["State"] == "ahead"]
+    passed_over = {*offline, *ahead}
+    ready = [row["Name"] for _, row in sites if row["Name"] not in passed_over]
     waves, taken = [], 0
     for wave in rollout.waves:
         size = max(taken, rollouts.wave_size(wave, len(sites)))
         waves.append(ready[taken:size])
         taken = size
-    offline = [row["Name"] for _, row in sites if row["State"] == "offline"]
-    return json_response({"Images": dict(revision.images), "Waves": waves, "Offline": offline})
+    return {"Images": dict(revision.images), "Waves": waves, "Offline": offline, "Ahead": ahead}
 
 
 async def advance(call: Call) -> Answer:
@@ -236,14 +251,17 @@ async def orders(call: Call) -> Answer:
     for site, revision, id_ in orders_of(state):
         sites[site.id]["Orders"][revision.stack] = {"ID": id_, "Revision": revision.id}
         revisions[revision.id] = revision
-    contents = {
-        id_: {"Project": one.project, "Images": dict(one.images), "Timeout": one.timeout}
-        for id_, one in revisions.items()
-    }
+    contents = {id_: _write_order(one) for id_, one in revisions.items()}
     stacks = {
         name: row.phase in (ROLLING, PAUSED) for name, row in state.rows(Table.ROLLOUT).items()
     }
     return json_response({"Sites": sites, "Revisions": contents, "Stacks": stacks})
+
+
+def _write_order(one: FleetRevision) -> dict[str, Any]:
+    if one.stack == UPGRADE:
+        return {"Request": json.loads(one.upgrade_request or "null"), "Complete": one.is_complete}
+    return {"Project": one.project, "Images": dict(one.images), "Timeout": one.timeout}
 
 
 _STACK = f"{_PATH}/{{name}}"

@@ -76,7 +76,7 @@ async def serve_blob(call: Call) -> Answer:
     return Streamed(200, produce, may_refuse=True)
 
 
-class _Hub:
+class HubSource:
     """The hub as a BlobSource, through this site's process."""
 
     def __init__(self, call: Call) -> None:
@@ -125,7 +125,7 @@ async def fetch(call: Call) -> Answer:
     if (digest := parse_reference(name).digest) is None:
         raise ApiError(400, "image: give a name with its digest")
     if not (store.is_complete(digest) or await store.ask_others(name)):
-        await store.fetch(digest, _Hub(call), reference=name)
+        await store.fetch(digest, HubSource(call), reference=name)
     return Response(204)
 
 

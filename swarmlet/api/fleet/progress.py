@@ -8,10 +8,16 @@ from typing import Any
 from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.rollouts import Standing, by_stack, order_for, selects
 from swarmlet.model import FleetRevision, FleetSite, Rollout, Table
-from swarmlet.model.fleet import order_id
+from swarmlet.model.fleet import UPGRADE, order_id, rollouts_in
+from swarmlet.model.versions import is_older
 
 #: Sites dial again within 30 seconds.
 RECONNECT_SECONDS = 45.0
+
+
+def _id_of(site: FleetSite, revision: FleetRevision, serial: int) -> str:
+    variables_serial = 0 if revision.stack == UPGRADE else site.variables_serial
+    return order_id(revision.number, serial, variables_serial)
 
 
 def orders_of(state: ClusterState) -> Iterator[tuple[FleetSite, FleetRevision, str]]:
@@ -20,7 +26,7 @@ def orders_of(state: ClusterState) -> Iterator[tuple[FleetSite, FleetRevision, s
         rollout = state.rows(Table.ROLLOUT)[stack]
         for site in state.rows(Table.FLEET_SITE).values():
             if found := order_for(revisions, rollout, site):
-                yield site, found[0], order_id(found[0].number, found[1], site.variables_serial)
+                yield site, found[0], _id_of(site, *found)
 
 
 def site_progress(
@@ -47,17 +53,20 @@ def _progress(
     link: Mapping[str, Any],
     uptime: float,
 ) -> tuple[Standing, dict[str, Any]]:
-    order = order_for(revisions, rollout, site)
-    stack = ((link.get("Report") or {}).get("Stacks") or {}).get(rollout.id, {})
-    wanted = order_id(order[0].number, order[1], site.variables_serial) if order else None
+    order, report = order_for(revisions, rollout, site), link.get("Report") or {}
+    stack, release = rollouts_in(report).get(rollout.id, {}), revisions[-1].release
     standing, state, message = Standing.BUSY, "waiting", ""
     if not link.get("Connected"):
         is_short = (link.get("SilentSeconds") or uptime) < RECONNECT_SECONDS
         standing, state = Standing.RECONNECTING if is_short else Standing.OFFLINE, "offline"
-    elif order is None:
+    elif release and is_older(release, report["Version"]):
+        standing, state = Standing.OFFLINE, "ahead"  # it is passed over, and proves nothing
+    elif order is None or not order[1]:  # nothing was ever ordered there
         pass
-    elif stack.get("ID") != wanted:
-        state = "ahead" if stack.get("Serial", 0) > order[1] else "deploying"
+    elif stack.get("Serial", 0) > order[1]:
+        state = "waiting" if stack["Revision"] == order[0].number < rollout.number else "ahead"
+    elif stack.get("ID") != _id_of(site, *order):
+        state = "deploying"
     elif stack["State"] in ("failed", "unhealthy"):
         standing, state, message = Standing.FAILED, stack["State"], stack["Message"]
     elif stack["State"] == "deploying":
@@ -65,10 +74,10 @@ def _progress(
     elif order[0].number != rollout.number:
         state = "deployed" if revisions[-1].withdrawn else "waiting"
     elif link["HealthySeconds"].get(rollout.id, 0.0) >= rollout.soak:
-        standing, state = Standing.PROVED, "deployed"
+        standing, state, message = Standing.PROVED, "deployed", stack["Message"]
     else:
         state = "soaking"
     if site.id in rollout.reverted and not revisions[-1].withdrawn:
         state, message = ("failed" if rollout.reverted[site.id] > rollout.serial else "skipped"), ""
     row = {"Name": site.id, "State": state, "Revision": stack.get("Revision"), "Message": message}
-    return standing, row
+    return standing, row | {"Version": report.get("Version", "")}

@@ -21,7 +21,7 @@ import secrets
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.api.fleet import deployments, images, processclient, tunnels
+from swarmlet.api.fleet import deployments, images, processclient, siteupgrade, tunnels, upgrades
 from swarmlet.api.fleet.conditions import write_site, write_sites
 from swarmlet.api.fleet.records import fleet_of, the_hub
 from swarmlet.api.http.call import Call, Route
@@ -92,6 +92,7 @@ def _drop_orders(draft: Draft) -> None:
     for followed in draft.state.rows(Table.FOLLOWED_STACK).values():
         if followed.source == rules.SOURCE:
             draft.delete(followed)
+    siteupgrade.release_upgrade(draft)
 
 
 def _credentials(fleet: Fleet) -> dict[str, Any]:
@@ -276,4 +277,6 @@ ROUTES = (
     *tunnels.ROUTES,
     *deployments.ROUTES,
     *images.ROUTES,
+    *upgrades.ROUTES,
+    *siteupgrade.ROUTES,
 )

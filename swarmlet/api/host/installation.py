@@ -16,7 +16,7 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -113,8 +113,23 @@ async def send_package(call: Call) -> Answer:
 
 async def receive_package(call: Call) -> Answer:
     """Store the bytes from ?offset= on of a package of ?size= bytes."""
-    path, query = _package(call, call.params["digest"]), call.request.query
+    query = call.request.query
     size, offset = query.number("size", 0), query.number("offset", 0)
+    await store_package(call, call.params["digest"], size, offset, call.request.body.receive)
+    return Response(200)
+
+
+def received_bytes(call: Call, digest: str) -> int:
+    """Return the offset from which this node lacks a package."""
+    path = _package(call, digest)
+    return max(map(_size, path.parent.glob(f"{path.name}*")), default=0)
+
+
+async def store_package(
+    call: Call, digest: str, size: int, offset: int, receive: Callable[[], Awaitable[bytes]]
+) -> None:
+    """What arrives is kept, also if the rest does not. Raises ApiError."""
+    path = _package(call, digest)
     if not 0 <= offset < size <= PACKAGE_BYTES_MAX:
         raise ApiError(400, f"size: must be above the offset, and at most {PACKAGE_BYTES_MAX}")
     partial = path.with_name(path.name + PARTIAL)
@@ -124,12 +139,11 @@ async def receive_package(call: Call) -> Answer:
         partial.touch()
         async with await trio.open_file(partial, "r+b") as file:
             await file.seek(offset)
-            while offset <= size and (piece := await call.request.body.receive()):
+            while offset <= size and (piece := await receive()):
                 offset += await file.write(piece)
         if offset < size:
             raise ApiError(503, "the package has not arrived completely; send the rest")
         await trio.to_thread.run_sync(_verify, partial, path)
-    return Response(200)
 
 
 def _verify(partial: Path, path: Path) -> None:

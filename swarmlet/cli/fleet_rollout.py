@@ -1,0 +1,173 @@
+"""`swarmlet fleet rollout`, and what `fleet deploy` and `fleet upgrade` have in common."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+from swarmlet.cli.app import App, Failure, Misuse, emit, progress
+from swarmlet.cli.common import format_option
+from swarmlet.cli.declare import Choice, Parsed, argument, command, option, pass_app
+from swarmlet.cli.fleet import DURATION, PAIR, PATH
+from swarmlet.cli.output import show
+from swarmlet.client.sync import ClientError, Unreachable
+from swarmlet.docker.units import parse_size
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+STACKS = f"{PATH}/stacks"
+COLUMNS = (
+    ("STACK", "Name"),
+    ("REVISION", "Revision"),
+    ("TO", "Selector"),
+    ("PHASE", "Phase"),
+    ("WAVE", "Wave"),
+    ("SITES", "Sites"),
+)
+LOOK_SECONDS = 1.0
+#: For how long the hub may be without a leader before the command gives up watching.
+PATIENCE_SECONDS = 120.0
+
+
+def wave_options[F: Callable[..., Any]](function: F) -> F:
+    size = Parsed(parse_size, "bytes")
+    waves = "Sites that have it after each (default: 1,25%,100%)."
+    soak = "How long a wave must be healthy (default: 1m)."
+    for one in (
+        option("-d", "--detach", is_flag=True, help="Do not wait for the rollout."),
+        option("--plan", is_flag=True, help="Only check the files, and show the waves."),
+        option("--bandwidth", type=size, help="Bytes a second that each site may fetch."),
+        option("--soak", type=DURATION, default="1m", help=soak),
+        option("--waves", default="1,25%,100%", help=waves),
+        option("--to", type=PAIR, multiple=True, help="Only sites with this label, or name=SITE."),
+    ):
+        function = one(function)
+    return function
+
+
+def read_selector(to: tuple[tuple[str, str], ...]) -> dict[str, str]:
+    if len(dict(to)) < len(set(to)):
+        raise Misuse("--to: a site must have all of the labels, so a key can have only one value")
+    return dict(to)
+
+
+def selected_sites(app: App, selector: Mapping[str, str]) -> list[str]:
+    """Raises Failure if there is none."""
+    sites = [
+        site["Name"]
+        for site in app.client.get(f"{PATH}/sites")
+        if selector.items() <= {**site["Labels"], "name": site["Name"]}.items()
+        and not site["ViewOnly"]
+    ]
+    if not sites:
+        which = "has those labels" if selector else "has joined"
+        raise Failure(f"no site that accepts deployments {which}; see `swarmlet fleet ls`")
+    return sites
+
+
+def show_waves(plan: Mapping[str, Any]) -> None:
+    for number, sites in enumerate(plan["Waves"], 1):
+        if sites:
+            emit(f"Wave {number}:  {' '.join(sites)}")
+    if plan["Offline"]:
+        emit(f"Offline: {' '.join(plan['Offline'])}")
+    if plan["Ahead"]:
+        emit(f"Newer:   {' '.join(plan['Ahead'])}")
+
+
+def watch(app: App, stack: str, number: int) -> None:
+    """Until the rollout has ended. Raises Failure unless it is complete."""
+    shown: dict[str, str] = {}
+    answered_at = time.monotonic()
+    while True:
+        try:
+            rollout = app.client.get(f"{STACKS}/{stack}")
+        except ClientError as exc:
+            may_pass = isinstance(exc, Unreachable) or getattr(exc, "status", 0) >= 500
+            if not may_pass or time.monotonic() > answered_at + PATIENCE_SECONDS:
+                raise
+        else:
+            answered_at = time.monotonic()
+            if rollout["Revision"] != number:
+                raise Failure(f"revision {rollout['Revision']} has replaced this rollout")
+            for site in rollout["Sites"]:
+                line = ": ".join(filter(None, (site["Name"], site["State"], site["Message"])))
+                is_news = not shown.get(site["Name"], "").startswith(line)
+                if is_news and site["State"] != "waiting":
+                    progress(line)
+                    shown[site["Name"]] = line
+            if rollout["Phase"] == "complete":
+                return emit(f"The rollout is complete: {_counts(rollout)}.")
+            if rollout["Phase"] != "rolling":
+                raise Failure(_phase(rollout))
+        time.sleep(LOOK_SECONDS)  # noqa: TID251 (the command line has no event loop)
+
+
+def _phase(rollout: Mapping[str, Any]) -> str:
+    what = rollout["Release"] or f"revision {rollout['Revision']}"
+    text = f"the rollout of {what} is {rollout['Phase']}"
+    return f"{text}: {rollout['Message']}" if rollout["Message"] else text
+
+
+def _counts(rollout: Mapping[str, Any]) -> str:
+    states = Counter(site["State"] for site in rollout["Sites"])
+    return ", ".join(f"{count} {state}" for state, count in sorted(states.items())) or "no sites"
+
+
+@command()
+@option("--skip", multiple=True, metavar="SITE", help="With resume: go on without this site.")
+@option("-d", "--detach", is_flag=True, help="With resume: do not wait for the rollout.")
+@format_option
+@argument("action", type=Choice("status", "pause", "resume", "rollback", "rm"), metavar="ACTION")
+@argument("stack", required=False)
+@pass_app
+def rollout(
+    app: App, action: str, stack: str | None, skip: tuple[str, ...], detach: bool, format_: str
+) -> None:
+    """Show or steer rollouts. ACTION is status, pause, resume, rollback or rm.
+
+    `resume` has the sites that have failed try again. `rollback` returns all sites to the revision
+    before. `rm` makes the hub forget the stack, which the sites keep running. The rollout of
+    `fleet upgrade` has the name swarmlet.
+
+    swarmlet fleet rollout status shop
+    swarmlet fleet rollout resume shop --skip shop12
+    """
+    if skip and action != "resume":
+        raise Misuse("--skip goes with resume")
+    if action == "status":
+        return _show_status(app, stack, format_)
+    if not stack:
+        raise Misuse(f"give the name of the stack after {action}")
+    if action == "rm":
+        app.client.delete(f"{STACKS}/{stack}")
+    else:
+        app.client.post(f"{STACKS}/{stack}/{action}", {"Skip": list(skip)} if skip else None)
+    emit(stack)
+    if action == "resume" and not detach:
+        watch(app, stack, app.client.get(f"{STACKS}/{stack}")["Revision"])
+    return None
+
+
+def _show_status(app: App, stack: str | None, format_: str) -> None:
+    if stack:
+        found = app.client.get(f"{STACKS}/{stack}")
+        progress(f"{stack}: {_phase(found)}")
+        sites = [site | {"Revision": str(site["Revision"] or "")} for site in found["Sites"]]
+        runs = ("VERSION", "Version") if found["Release"] else ("REVISION", "Revision")
+        show(sites, (("SITE", "Name"), runs, ("STATE", "State"), ("MESSAGE", "Message")), format_)
+        return
+    rows = [
+        {
+            "Name": one["Name"],
+            "Revision": one["Release"] or str(one["Revision"]),
+            "Selector": ",".join(f"{key}={text}" for key, text in one["Selector"].items()) or "all",
+            "Phase": one["Phase"],
+            "Wave": f"{one['Wave']}/{len(one['Waves'])}",
+            "Sites": _counts(one),
+        }
+        for one in app.client.get(STACKS)
+    ]
+    show(rows, COLUMNS, format_)
