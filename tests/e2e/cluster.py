@@ -33,20 +33,20 @@ CLEAR_TEXT = ("--encrypt-networks=false",)
 
 
 class Swarm:
-    """The hosts of a lab as one cluster; h1 is its first manager."""
+    """Some *hosts* of a lab, or all, as one cluster. The first of them is its first manager."""
 
-    def __init__(self, lab: Lab) -> None:
-        self.lab = lab
+    def __init__(self, lab: Lab, hosts: Sequence[Host] = ()) -> None:
+        self.lab, self._hosts = lab, list(hosts)
         #: Else each new service would look for the default registry.
         self.image_options: tuple[str, ...] = ("--no-resolve-image",)
 
     @property
     def hosts(self) -> list[Host]:
-        return self.lab.hosts
+        return self._hosts or self.lab.hosts
 
     @property
     def first(self) -> Host:
-        return self.lab.hosts[0]
+        return self.hosts[0]
 
     async def token(self, role: str, host: Host | None = None) -> str:
         return (await (host or self.first).run("swarmlet", "token", role, "-q")).stdout.strip()

@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from tests.e2e.cluster import Swarm, a_few_at_once
+from tests.e2e.test_alerts import Receiver
 from tests.e2e.test_fleet import start, wait_for
 from tests.e2e.test_remote import Desk
 from tests.lab import Lab, eventually
@@ -117,3 +118,61 @@ async def test_rollouts() -> None:
         assert [await image_at(host) for host in (a, b, c)] == ["web:2"] * 3
         await hub("swarmlet fleet rollout rollback shop")
         await wait_image("web:1", a, b, c)
+
+
+async def test_a_rollout_outlives_the_leaders_of_the_hub_and_of_a_site(tmp_path, nursery) -> None:
+    hook = Receiver(tmp_path)
+    async with Lab(7) as lab:
+        h1, h2, h3, a1, a2, a3, b = lab.hosts
+        for hosts in [h1, h2, h3], [a1, a2, a3], [b]:
+            await Swarm(lab, hosts).form(managers=len(hosts))
+        await Swarm(lab).load_busybox()
+        hub = Desk(h2)
+        del h2.environment["SWARMLET_HOST"]
+        (hub.folder / "compose.yaml").write_text(COMPOSE)
+        await hub(f"swarmlet fleet init --address {h1.address} --address {h3.address}")
+        token = (await hub("swarmlet fleet token -q")).strip()
+        for host, name in (a2, "a"), (b, "b"):
+            await host.run("swarmlet", "fleet", "join", token, "--name", name)
+        await wait_for(h2, a="well", b="well")
+        receiver = await hook.listen(lab, nursery, tmp_path)
+        await hub("swarmlet build -q -t web:1 .")
+
+        async def wait_states(*wanted):
+            async def states():
+                answer = await h2.api("GET", "/swarmlet/fleet/stacks/shop")
+                rollout = json.loads(answer.body)
+                return rollout.get("Phase"), *(one["State"] for one in rollout.get("Sites", ()))
+
+            await eventually(states, until=lambda found: found == wanted, within=180, every=0.5)
+
+        # Both leaders are lost between the waves. The next wave needs the image from the new one.
+        await hub(f"TAG=1 KEY=key {DEPLOY} --soak 10s --detach")
+        await eventually(partial(image_at, a2), until=bool, within=120)
+        await hub("swarmlet fleet rollout pause shop")
+        await wait_states("paused", "deployed", "waiting")
+        await a1.run("swarmlet", "node", "update", "--availability=drain", a1.name)
+        await eventually(a1.container_pids, until=lambda pids: not pids)
+        await h1.kill()
+        await a1.kill()
+        await wait_for(h2, a="warning", b="well")
+        assert "Leader" in await hub("swarmlet --site a node ls")
+        assert await image_at(b) is None
+        said = await hub("swarmlet fleet rollout resume shop", within=180)
+        assert "complete: 2 deployed" in said
+
+        # A revision that fails only after its deployment halts the rollout during the soak time.
+        ends = "COMMAND='test $SITE = a && exec sleep 1000; sleep 6; exit 1'"
+        said = await hub(f"TAG=1 KEY=key {ends} {DEPLOY} --soak 1h", code=1, within=180)
+        assert "halted: b: service shop_web" in said
+        await hub("swarmlet fleet rollout resume shop --skip b --detach")
+        await wait_states("rolling", "soaking", "skipped")
+        await hub("swarmlet fleet rollout rm shop")
+        assert await hub("swarmlet fleet rollout status --format '{{.Name}}'") == ""
+        assert await image_at(b) == "web:1"
+
+        # A silent site is an alert.
+        await hub(f"swarmlet alert add ops --to http://{receiver}/ --after 1s")
+        await b.stop_daemon()
+        await b.run("pkill", "-f", "addons.flee[t] site")
+        await hook.wait_told("site-silent/b", "firing")
