@@ -3,6 +3,7 @@
 Standard input has the user's token in its first line, and then JSON:
 
     {"Name", "Compose": text, "Variables": text of a .env, "Files": {name: Base64}, "Prune",
+     "Site": the site of the fleet to deploy at, if not this swarm,
      "Confirmed": the "Digest" of the plan that the user has seen; without it nothing is changed}
 
 Each line of output is one of {"Note"}, {"Plan"}, {"Changed"}, {"Deployed"} and {"Error"}.
@@ -23,10 +24,12 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+from swarmlet.client.site import SiteTransport
 from swarmlet.client.sync import Client, ClientError
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
+from swarmlet.model.fleet import check_site_name
 from swarmlet.stack.apply import Deployment, Hooks, Plan
 from swarmlet.stack.checks import DeployError
 from swarmlet.stack.compose.environment import PROJECT_NAME, Sources
@@ -143,6 +146,9 @@ def _write_change(change: Change) -> dict[str, Any]:
 def run(client: Client, upload: bytes) -> None:
     """Raises ClientError, SpecError and ValueError."""
     fields = Fields(parse_json(upload))
+    if site := fields.text("Site"):
+        hub = client
+        client = Client(f"site {site}", transport=SiteTransport(lambda: hub, check_site_name(site)))
     files = {name: base64.b64decode(data) for name, data in fields.text_map("Files").items()}
     files[COMPOSE] = fields.text("Compose").encode()
     if variables := fields.text("Variables"):

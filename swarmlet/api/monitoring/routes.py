@@ -141,6 +141,7 @@ def _overview(site: Site, view: View) -> dict[str, Any]:
         "LastBackup": timestamp(schedule.complete_at)
         if schedule and schedule.complete_at
         else None,
+        "IsHub": any(not fleet.site for fleet in state.rows(Table.FLEET).values()),
     }
 
 

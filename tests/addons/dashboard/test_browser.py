@@ -19,12 +19,10 @@ from tests.addons.dashboard.browser import AXE, CHROMIUM, PASSWORD, Visitor, bro
 from tests.e2e.cluster import Swarm, swarm
 from tests.lab import Host, eventually
 
-pytestmark = [
-    pytest.mark.level5,
-    pytest.mark.skipif(
-        not (CHROMIUM and AXE.exists()), reason="no Chromium or axe-core: scripts/test gets them"
-    ),
-]
+NEEDS_BROWSER = pytest.mark.skipif(
+    not (CHROMIUM and AXE.exists()), reason="no Chromium or axe-core: scripts/test gets them"
+)
+pytestmark = [pytest.mark.level5, NEEDS_BROWSER]
 
 MARKUP = "<img id=injected src=x onerror=alert(1)><script>alert(2)</script>"
 SECRET = "hunter2"

@@ -5,9 +5,10 @@ import { LocationProvider, Route, Router, useLocation } from "preact-iso/router"
 import { checkSession, user } from "./api/client.ts";
 import { Empty, Message, Notice, Page, type Parent } from "./components/basics.tsx";
 import { Shell } from "./components/Shell.tsx";
-import { link, PAGES_BASE } from "./lib/links.ts";
+import { link, SCOPE } from "./lib/links.ts";
 import { Alerts } from "./pages/alerts.tsx";
 import { Deploy } from "./pages/deploy.tsx";
+import { Fleet, RolloutPage } from "./pages/fleet.tsx";
 import { History } from "./pages/history.tsx";
 import { NodePage, Nodes } from "./pages/nodes.tsx";
 import { Overview } from "./pages/overview.tsx";
@@ -28,6 +29,8 @@ function App() {
       <Boundary>
         <Router>
           <Route path={link("")} component={Overview} />
+          <Route path={link("fleet")} component={Fleet} />
+          <Route path={`${link("fleet")}/:name`} component={RolloutPage} />
           <Route path={link("stacks")} component={Stacks} />
           <Route path={`${link("stacks")}/:name`} component={StackPage} />
           <Route path={link("deploy")} component={Deploy} />
@@ -100,7 +103,7 @@ function NotFound() {
 }
 
 render(
-  <LocationProvider scope={PAGES_BASE}>
+  <LocationProvider scope={SCOPE}>
     <App />
   </LocationProvider>,
   document.body,

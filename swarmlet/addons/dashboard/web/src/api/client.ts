@@ -1,10 +1,11 @@
 /** Calls the API with the browser's session. Nothing else knows where the API is. */
 
 import { signal } from "@preact/signals";
+import { SITE } from "../lib/site.ts";
 import type { Role } from "./types.ts";
 
-/** What stands before each of the API's paths. Those below /ui/ are the dashboard's own. */
-const API_BASE = "";
+/** The paths that never lead to a site: the dashboard's own, the session's and the fleet's. */
+const OF_THE_HUB = /^\/(ui|swarmlet\/sessions|swarmlet\/fleet)\//;
 const KEY_ITEM = "swarmlet-session-key";
 /** Longer than a watch waits, and than an election takes. */
 const READ_SECONDS = 18;
@@ -37,7 +38,10 @@ export function path(parts: TemplateStringsArray, ...values: (string | number)[]
 }
 
 function url(target: string): string {
-  return target.startsWith("/ui/") ? target : API_BASE + target;
+  if (!SITE || OF_THE_HUB.test(target)) return target;
+  // A site chooses the IDs in these paths, and must not reach the hub's API with an ID of "..".
+  if (/^[^?]*\/\.\.(\/|\?|$)/.test(target)) throw new ApiError(400, "the site has sent a wrong ID");
+  return `/swarmlet/fleet/sites/${SITE}/api${target}`;
 }
 
 /** The key unmasks the session's cookie (sessions.py). Other tabs may have replaced both. */
@@ -52,10 +56,10 @@ export async function open(
   body?: unknown,
   abort?: AbortSignal,
 ): Promise<Response> {
-  const sentKey = key();
+  const [sentKey, address] = [key(), url(target)];
   let response: Response;
   try {
-    response = await fetch(url(target), {
+    response = await fetch(address, {
       method,
       headers: { "Swarmlet-Session-Key": sentKey, "Content-Type": "application/json" },
       body: body === undefined ? null : JSON.stringify(body),
@@ -154,9 +158,13 @@ export function endSession(reason: string): void {
 
 const ROLES: Role[] = ["viewer", "operator", "admin"];
 
+/** Whether the site that is shown allows its hub only to view. */
+export const isViewOnly = signal(false);
+
 /** Only for what to offer. The daemon decides what is allowed. */
 export function may(role: Role): boolean {
-  return !!user.value && ROLES.indexOf(user.value.Role) >= ROLES.indexOf(role);
+  const own = isViewOnly.value ? "viewer" : user.value?.Role;
+  return !!own && ROLES.indexOf(own) >= ROLES.indexOf(role);
 }
 
 addEventListener("storage", (event) => {

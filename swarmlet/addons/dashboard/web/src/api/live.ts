@@ -8,10 +8,13 @@
 
 import { computed, effect, signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
+import { SITE } from "../lib/site.ts";
 import { ApiError, call, checkSession, read, user } from "./client.ts";
 import type { Node, Service, Status, Task } from "./types.ts";
 
-const KINDS = ["service", "task", "node", "volume", "proxy", "alert", "user", "history"];
+const KINDS = ["service", "task", "node", "volume", "proxy", "alert", "user", "history"].concat(
+  SITE ? [] : ["fleet", "fleet_site", "rollout"],
+);
 const WATCH = `/swarmlet/watch?wait=10&${KINDS.map((kind) => `kind=${kind}`).join("&")}`;
 /** The pause after a change, in milliseconds. It grows with the time that the answers took. */
 const PAUSE_MIN = 150;

@@ -27,6 +27,7 @@ export interface Status {
     Services: number;
     RunningTasks: number;
     LastBackup: string | null;
+    IsHub: boolean;
   } | null;
 }
 
@@ -162,6 +163,49 @@ export interface Alert {
   State: "active" | "silenced" | "failing";
   Failure: { Error: string } | null;
   Silences: { Condition: string; Until: string }[];
+}
+
+export interface SiteProgress {
+  Revision: number;
+  State: string;
+}
+
+export interface Site {
+  Name: string;
+  Labels: Labels;
+  Verdict: Status["Verdict"] | "silent";
+  Conditions: Pick<Condition, "Severity" | "Summary">[];
+  Version: string;
+  Nodes: number;
+  ReadyNodes: number;
+  ViewOnly: boolean;
+  Stacks: Record<string, SiteProgress>;
+  Upgrade: SiteProgress | null;
+  LastSeen: string | null;
+}
+
+export interface RolloutSite {
+  Name: string;
+  State: string;
+  Revision: number | null;
+  Version: string;
+  Message: string;
+}
+
+export interface Rollout {
+  Name: string;
+  Revision: number;
+  /** The version of swarmlet, if the rollout is an upgrade. */
+  Release: string;
+  Phase: "rolling" | "paused" | "halted" | "complete" | "rolled back";
+  Message: string;
+  CreatedAt: string;
+  Selector: Labels;
+  Images: Labels;
+  Waves: string[];
+  Wave: number;
+  Soak: number;
+  Sites: RolloutSite[];
 }
 
 export interface Token {

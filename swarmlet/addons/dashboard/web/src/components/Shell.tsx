@@ -1,6 +1,7 @@
 /** What is around every view: the navigation, the account, and the state of the connection. */
 
 import {
+  ArrowLeft,
   Bell,
   Box,
   Boxes,
@@ -13,6 +14,7 @@ import {
   type LucideIcon,
   Menu,
   Moon,
+  Network,
   Server,
   Signpost,
   Sun,
@@ -21,10 +23,12 @@ import {
 } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { useLocation } from "preact-iso/router";
-import { may, signOut, user } from "../api/client.ts";
-import { doubt, lostSince, useStatus } from "../api/live.ts";
+import { isViewOnly, may, signOut, user } from "../api/client.ts";
+import { doubt, lostSince, useLive, useStatus } from "../api/live.ts";
+import type { Site } from "../api/types.ts";
 import { capitalized, clock } from "../lib/format.ts";
-import { link } from "../lib/links.ts";
+import { link, sectionOf } from "../lib/links.ts";
+import { SITE } from "../lib/site.ts";
 import { isDark, theme } from "../lib/theme.ts";
 import { Toasts } from "./Action.tsx";
 import { Message, Notice, type Parent } from "./basics.tsx";
@@ -32,7 +36,13 @@ import { Message, Notice, type Parent } from "./basics.tsx";
 type Item = [label: string, href: string, icon: LucideIcon];
 
 const GROUPS: [string, Item[]][] = [
-  ["", [["Overview", link(""), Gauge]]],
+  [
+    "",
+    [
+      ["Overview", link(""), Gauge],
+      ["Fleet", link("fleet"), Network],
+    ],
+  ],
   [
     "Workloads",
     [
@@ -106,6 +116,7 @@ export function Shell({ children }: Parent) {
             {isMenuOpen ? <X /> : <Menu />}
           </button>
         </div>
+        {SITE && <ShownSite />}
         <Navigation path={path} onChoose={() => setMenuOpen(false)} />
         <Account />
       </header>
@@ -118,23 +129,41 @@ export function Shell({ children }: Parent) {
   );
 }
 
+/** It stays in sight, also on a phone: each action on the page is one on that site. */
+function ShownSite() {
+  const site = useLive<Site>(`/swarmlet/fleet/sites/${SITE}`, { every: 30 }).data;
+  useEffect(() => {
+    isViewOnly.value = site?.ViewOnly ?? false;
+  }, [site]);
+  return (
+    <a class="shown-site" href={link("fleet")} title="Back to the fleet">
+      <ArrowLeft />
+      <span>
+        <small>{site?.ViewOnly ? "Site, view only" : "Site"}</small> <b>{SITE}</b>
+      </span>
+    </a>
+  );
+}
+
 function Navigation({ path, onChoose }: { path: string; onChoose: () => void }) {
   const status = useStatus().data;
   const problems = status?.Conditions.filter((one) => one.Severity !== "note").length ?? 0;
-  const section = (href: string) =>
-    href.replace(link("deploy"), link("stacks")).split("/")[2] ?? "";
+  const hidden = [
+    (SITE || !may("admin")) && link("users"),
+    (SITE || !status?.Overview?.IsHub) && link("fleet"),
+  ];
   return (
     <nav aria-label="Main">
       {GROUPS.map(([title, items]) => (
         <div key={title}>
           {title && <p>{title}</p>}
           {items
-            .filter(([, href]) => href !== link("users") || may("admin"))
+            .filter(([, href]) => !hidden.includes(href))
             .map(([label, href, Icon]) => (
               <a
                 key={href}
                 href={href}
-                aria-current={section(href) === section(path) ? "page" : undefined}
+                aria-current={sectionOf(href) === sectionOf(path) ? "page" : undefined}
                 onClick={onChoose}
               >
                 <Icon />
@@ -198,8 +227,14 @@ function Banner() {
     <div class="banner">
       {lostSince.value ? (
         <Notice tone="critical">
-          <b>The connection is lost.</b> This is how things stood at {clock(lostSince.value)}. The
-          page keeps trying; if that takes long, reload it or open another manager’s address.
+          <b>The connection{SITE && ` to ${SITE}`} is lost.</b> This is how things stood at{" "}
+          {clock(lostSince.value)}. The page keeps trying; if that takes long,{" "}
+          {SITE ? (
+            <a href={link("fleet")}>see when the site was last heard of</a>
+          ) : (
+            "reload it or open another manager’s address"
+          )}
+          .
         </Notice>
       ) : (
         <Notice tone="warning">

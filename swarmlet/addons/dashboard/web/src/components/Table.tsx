@@ -14,6 +14,8 @@ export interface Column<T> {
   title: string;
   /** What is searched and sorted, and shown if there is no *cell*. Buttons have none. */
   value?: (row: T) => string | number;
+  /** What is sorted, if not *value*. */
+  rank?: (row: T) => number;
   cell?: (row: T) => ComponentChildren;
   /** "wide" is for remarks: it has a line of its own on a phone, and is left out if all are blank. */
   look?: "mono" | "wide" | "actions";
@@ -27,6 +29,8 @@ interface TableProps<T> extends Parent {
   rowKey: (row: T) => string;
   /** A view may have one such table, since the text is in the URL. Children go beside the field. */
   isSearchable?: boolean;
+  /** The title of the column that is sorted at first, if not the first. */
+  sortedBy?: string;
 }
 
 export function SearchField({ label }: { label: string }) {
@@ -75,15 +79,16 @@ export function Table<T>(props: TableProps<T>) {
     ({ look, cell, value }) => look !== "wide" || rows.some((row) => (cell ?? value)?.(row)),
   );
   const [query] = useQuery("q");
-  const [order, setOrder] = useState({ by: 0, sign: 1 });
+  const [order, setOrder] = useState({ by: props.sortedBy ?? columns[0]?.title, sign: 1 });
   const [limit, setLimit] = useState(PAGE_ROWS);
   const search = isSearchable ? query : "";
   const textOf = (row: T) => columns.map((column) => column.value?.(row) ?? "").join(" ");
-  const sortValue = columns[order.by]?.value ?? (() => 0);
+  const sorted = columns.find((column) => column.title === order.by);
+  const sortValue = sorted?.rank ?? sorted?.value ?? (() => 0);
   const found = (search ? rows.filter((row) => matches(textOf(row), search)) : rows)
     .map((row) => ({ row, value: sortValue(row) }))
     .sort((a, b) => order.sign * compare(a.value, b.value));
-  const sortBy = (by: number) => setOrder({ by, sign: by === order.by ? -order.sign : 1 });
+  const sortBy = (by: string) => setOrder({ by, sign: by === order.by ? -order.sign : 1 });
   const direction = order.sign > 0 ? "ascending" : "descending";
   return (
     <div class="card table">
@@ -97,12 +102,12 @@ export function Table<T>(props: TableProps<T>) {
         <table aria-label={label}>
           <thead>
             <tr>
-              {columns.map(({ title, value }, place) => (
-                <th key={title} scope="col" aria-sort={place === order.by ? direction : undefined}>
+              {columns.map(({ title, value }) => (
+                <th key={title} scope="col" aria-sort={title === order.by ? direction : undefined}>
                   {value ? (
-                    <button type="button" onClick={() => sortBy(place)}>
+                    <button type="button" onClick={() => sortBy(title)}>
                       {title}
-                      {place === order.by && (order.sign > 0 ? <ArrowUp /> : <ArrowDown />)}
+                      {title === order.by && (order.sign > 0 ? <ArrowUp /> : <ArrowDown />)}
                     </button>
                   ) : (
                     <span class="hidden">{title}</span>

@@ -6,6 +6,7 @@ import { useEffect, useId, useState } from "preact/hooks";
 import { type Live, now } from "../api/live.ts";
 import type { Labels } from "../api/types.ts";
 import { date, percent, relative, sentence } from "../lib/format.ts";
+import { SITE } from "../lib/site.ts";
 import type { State } from "../lib/swarm.ts";
 
 export interface Parent {
@@ -14,7 +15,7 @@ export interface Parent {
 
 export function useTitle(title: string): void {
   useEffect(() => {
-    document.title = `${title} · swarmlet`;
+    document.title = [title, SITE, "swarmlet"].filter(Boolean).join(" · ");
   }, [title]);
 }
 
@@ -99,8 +100,10 @@ export function Message({ text }: { text: string }) {
   return <>{parts.map((part, place) => (place % 2 ? <code key={part}>{part}</code> : part))}</>;
 }
 
-/** Text to paste elsewhere. */
-export function Copyable({ text, what = "command" }: { text: string; what?: string }) {
+/** Text to paste elsewhere. A command for a site is one for the hub, unless it says where to run. */
+export function Copyable({ text: given, what = "command" }: { text: string; what?: string }) {
+  const isForSite = SITE && what === "command" && !given.includes(" # ");
+  const text = isForSite ? given.replace(/^swarmlet /, `swarmlet --site ${SITE} `) : given;
   const [isCopied, setCopied] = useState(false);
   const copy = async () => {
     await navigator.clipboard.writeText(text);

@@ -5,7 +5,8 @@ import { useState } from "preact/hooks";
 import { type Live, useNodes, useServices } from "../api/live.ts";
 import type { Condition, Difference, Service, Task } from "../api/types.ts";
 import { capitalized, imageName } from "../lib/format.ts";
-import { link, useQuery } from "../lib/links.ts";
+import { link, siteLink, useQuery } from "../lib/links.ts";
+import { SITE } from "../lib/site.ts";
 import * as swarm from "../lib/swarm.ts";
 import { Badge, Bar, Copyable, Loaded, Message, Time } from "./basics.tsx";
 import { More, Table } from "./Table.tsx";
@@ -17,6 +18,9 @@ const FIRST_CONDITIONS = 8;
 export function viewOf({ Kind, Subject }: Condition): string | undefined {
   if (/^(node|manager)-/.test(Kind) && Subject) return link("nodes", Subject);
   if (/^(service|job|update|port)-/.test(Kind) && Subject) return link("services", Subject);
+  if (!SITE && Kind === "rollout-halted") return link("fleet", Subject);
+  if (!SITE && Kind === "site-unwell") return siteLink(Subject);
+  if (!SITE && Kind === "site-silent") return link("fleet");
   if (Kind.startsWith("volume-")) return link("volumes");
   return /^(certificate|floating)/.test(Kind) ? link("routes") : undefined;
 }

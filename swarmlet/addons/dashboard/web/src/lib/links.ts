@@ -1,9 +1,11 @@
 /** The URLs of the views. */
 
 import { useLocation } from "preact-iso/router";
+import { SITE } from "./site.ts";
 
 type Section =
   | ""
+  | "fleet"
   | "stacks"
   | "deploy"
   | "services"
@@ -17,10 +19,23 @@ type Section =
   | "account"
   | "welcome";
 
-export const PAGES_BASE = "/ui";
+/** Sections that belong to the swarm that serves the page, also while it shows a site. */
+const OF_THE_HUB: Section[] = ["fleet", "users", "account", "welcome"];
+
+export const siteLink = (name: string) => `/ui/sites/${encodeURIComponent(name)}/`;
+
+/** The links that are followed without loading the page again. */
+export const SCOPE = SITE ? siteLink(SITE) : /^\/ui\/(?!sites\/)/;
 
 export function link(section: Section, ...parts: string[]): string {
-  return [PAGES_BASE, section, ...parts.map(encodeURIComponent)].join("/");
+  const base = SITE && !OF_THE_HUB.includes(section) ? siteLink(SITE) : "/ui/";
+  return base + [section, ...parts.map(encodeURIComponent)].join("/");
+}
+
+/** The section that *path* is in. */
+export function sectionOf(path: string): string {
+  const [section = ""] = path.replace(/^\/ui(\/sites\/[^/]+)?\/?/, "").split("/");
+  return section === "deploy" ? "stacks" : section;
 }
 
 /** A value in the URL's query, so that a reload and Back keep it. */

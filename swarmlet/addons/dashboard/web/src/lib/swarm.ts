@@ -42,7 +42,7 @@ export function serviceState(service: Service): State {
   return { tone: "good", label: "Running" };
 }
 
-const WORST_FIRST: Tone[] = ["critical", "warning", "busy", "good", "neutral"];
+export const WORST_FIRST: Tone[] = ["critical", "warning", "busy", "good", "neutral"];
 
 export function worst(states: State[]): State {
   const rank = (state: State) => WORST_FIRST.indexOf(state.tone);

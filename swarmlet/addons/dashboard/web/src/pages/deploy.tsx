@@ -20,6 +20,7 @@ import {
 } from "../components/basics.tsx";
 import { plural } from "../lib/format.ts";
 import { link } from "../lib/links.ts";
+import { SITE } from "../lib/site.ts";
 
 const FILE_BYTES_MAX = 1 << 20;
 const EXAMPLE = `services:
@@ -64,7 +65,7 @@ interface Report {
 
 /** Tells *show* the report as it grows, and returns it. Throws if it ends in an error. */
 async function submit(of: Draft, confirmed: string, show: (report: Report) => void) {
-  const response = await open("POST", "/ui/api/stack", { ...of, Confirmed: confirmed });
+  const response = await open("POST", "/ui/api/stack", { ...of, Site: SITE, Confirmed: confirmed });
   const body = (response.body as ReadableStream).pipeThrough(new TextDecoderStream()).getReader();
   let report: Report = { of, notes: [], changed: [] };
   for (let rest = ""; !report.plan && !report.deployed;) {
