@@ -57,7 +57,8 @@ async def take_step(call: Call) -> Answer:
     order = Order(fields.text("ID"), asked.release if asked else "", fields.flag("Complete"))
     parse_order_id(order.id)
     missing: list[Package] = []
-    step = siteupgrades.next_step(order, _site(call.view, problems))
+    while isinstance(step := siteupgrades.next_step(order, _site(call.view, problems)), Upgrade):
+        await call.control.put(replace(step, updated_at=call.view.now))
     if isinstance(step, Start):
         assert asked is not None
         known = fields.texts("Unsettled")[:KNOWN_PROBLEMS_MAX]
@@ -65,9 +66,6 @@ async def take_step(call: Call) -> Answer:
             asked, order=order.id, awaits_fleet=not order.is_complete, known_problems=known
         )
         step, missing = await _start(call, asked, levels)
-    elif isinstance(step, Upgrade):
-        await call.control.put(replace(step, updated_at=call.view.now))
-        step = Progress(order.id, "deploying")
     return json_response(_write(step, missing))
 
 
