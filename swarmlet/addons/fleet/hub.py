@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 from dataclasses import field
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -36,7 +35,6 @@ from swarmlet.model.fleet import PROCESS_SOCKET, fingerprint, read_report_untrus
 from swarmlet.streams.splice import splice
 from swarmlet.streams.tls import TlsStream
 from swarmlet.util.records import dataclass
-from swarmlet.util.waiting import wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -170,14 +168,12 @@ class Hub:
         with trio.CancelScope() as site.links[link]:
             try:
                 channel, latest = link.open("/reports"), LatestReport()
-                await wait_any(
-                    [
-                        link.run,
-                        partial(self._read_reports, site, link, channel, latest),
-                        partial(self._orders.send, site.name, channel, latest),
-                        partial(self._orders.serve_blobs, site.name, link),
-                    ]
-                )
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(link.run)
+                    nursery.start_soon(self._orders.send, site.name, channel, latest)
+                    nursery.start_soon(self._orders.serve_blobs, site.name, link)
+                    await self._read_reports(site, link, channel, latest)  # as long as it lasts
+                    nursery.cancel_scope.cancel()
             finally:
                 del site.links[link]
                 if last := site.reports.pop(link, None):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import trio
@@ -16,7 +15,7 @@ from swarmlet.client.sync import ClientError
 from swarmlet.http.upstream import Broken
 from swarmlet.images.reference import is_blob_digest
 from swarmlet.model.fleet import UPGRADE, rollouts_in
-from swarmlet.util.waiting import Notifier, wait_any
+from swarmlet.util.waiting import Notifier
 
 #: Between two steps of a rollout, and after a request for a blob that was refused.
 STEP_SECONDS = 1.0
@@ -44,19 +43,22 @@ class Orders:
     def __init__(self, daemon: Daemon) -> None:
         self._daemon = daemon
         self._known: Mapping[str, Any] | None = None  # the answer of /swarmlet/fleet/orders
-        self.changed = Notifier()
+        self._changed = Notifier()
+        #: Each link waits for one of these alone: a second wait would take two tasks, or 8 KB.
+        self._senders: set[Notifier] = set()
 
     async def load(self) -> None:
         """Raises ClientError."""
         self._known = await self._daemon.ask("GET", "/swarmlet/fleet/orders")
-        self.changed.ring()
+        for changed in self._changed, *self._senders:
+            changed.ring()
 
     async def advance(self) -> None:
         """For ever. The daemon decides, from the reports."""
         while True:
             stacks = self._known["Stacks"] if self._known else {}
             if not any(stacks.values()):
-                await self.changed.wait()
+                await self._changed.wait()
             for name in filter(stacks.get, stacks):
                 with suppress(ClientError):
                     await self._daemon.ask("POST", f"/swarmlet/fleet/stacks/{name}/advance")
@@ -85,12 +87,17 @@ class Orders:
     async def send(self, site: str, channel: Channel, reports: LatestReport) -> None:
         """Return when the link has ended."""
         sent = None
-        with suppress(trio.BrokenResourceError):
+        self._senders.add(reports.changed)
+        try:
             while True:
-                waits = [partial(n.wait_beyond, n.rung) for n in (self.changed, reports.changed)]
+                rung = reports.changed.rung
                 if (new := self.message_for(site, reports.report)) and new != sent:
                     await greeting.send(channel, sent := new)
-                await wait_any(waits)
+                await reports.changed.wait_beyond(rung)
+        except trio.BrokenResourceError:
+            pass
+        finally:
+            self._senders.remove(reports.changed)
 
     async def serve_blobs(self, site: str, link: Multiplexer) -> None:
         """One at a time. A site cannot open a stream, so one is kept open for its next request."""

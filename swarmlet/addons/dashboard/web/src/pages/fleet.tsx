@@ -105,7 +105,7 @@ const unlessDeployed = (one: SiteProgress | null) =>
 function Sites({ sites }: { sites: Site[] }) {
   const stacksOf = (site: Site) =>
     Object.entries(site.Stacks)
-      .map(([name, one]) => `${name} ${one.Revision}${unlessDeployed(one)}`)
+      .map(([name, one]) => `${name}\u00a0${one.Revision}${unlessDeployed(one)}`)
       .join(", ");
   const remarkOf = (site: Site) =>
     site.Verdict === "silent" && site.LastSeen ? (
