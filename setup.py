@@ -1,8 +1,9 @@
 """Give each build its own version. Everything else about the package is in pyproject.toml.
 
-    0.3.0.dev202701082120+g50bcdcd           the commit's time (UTC) and its hash
-    0.3.0.dev202701082120+g50bcdcd.d1f2e3d   the same, with changes that are not committed
-    0.3.0.dev0+d1f2e3d                       sources without git, known by their digest
+    1.0.0                                    exactly the sources of the release
+    1.0.1.dev202701082120+g50bcdcd           other sources: the commit's time (UTC) and its hash
+    1.0.1.dev202701082120+g50bcdcd.d1f2e3d   the same, with changes that are not committed
+    1.0.1.dev0+d1f2e3d                       other sources without git, known by their digest
 
 setuptools-scm is not used because it counts from tags, which clones and archives may lack. A
 commit's time is the same in a shallow clone, and it lets pip see which of two builds is newer.
@@ -14,7 +15,9 @@ import runpy
 import subprocess
 from pathlib import Path
 
-NEXT_RELEASE = "0.3.0"
+#: The last release, and the digest() of its sources. docs/development.md says how to make one.
+RELEASE, RELEASE_DIGEST = "1.0.0", "000000000000"
+NEXT_RELEASE = "1.0.1"
 PACKAGES = ("raft", "overlay", "swarmlet")
 #: Read by swarmlet/__init__.py, so that no command has to ask git or the package's metadata.
 STAMP = "swarmlet/_version.py"
@@ -35,13 +38,15 @@ def stamp(root: Path) -> str:
 
 
 def _version_of(root: Path) -> str:
+    if (sources := digest(root)) == RELEASE_DIGEST:
+        return RELEASE
     commit = _git(root, "log", "-1", "--format=%cd %H", "--date=format-local:%Y%m%d%H%M")
     if not commit:
-        return f"{NEXT_RELEASE}.dev0+d{_digest(root)}"
+        return f"{NEXT_RELEASE}.dev0+d{sources[:6]}"
     time, name = commit.split()[-2:]
     version = f"{NEXT_RELEASE}.dev{time}+g{name[:7]}"
     is_changed = _git(root, "status", "--porcelain", "--", *PACKAGES, f":!{WEB}")
-    return f"{version}.d{_digest(root)}" if is_changed else version
+    return f"{version}.d{sources[:6]}" if is_changed else version
 
 
 def _git(root: Path, *arguments: str) -> str:
@@ -57,14 +62,14 @@ def _git(root: Path, *arguments: str) -> str:
         return ""
 
 
-def _digest(root: Path) -> str:
-    digest = hashlib.sha256()
+def digest(root: Path) -> str:
+    found = hashlib.sha256()
     for path in sorted(path for package in PACKAGES for path in (root / package).rglob("*")):
         name = path.relative_to(root).as_posix()
         is_left_out = name == STAMP or name.startswith(f"{WEB}/") or "__pycache__" in path.parts
         if not is_left_out and path.is_file():
-            digest.update(name.encode() + hashlib.sha256(path.read_bytes()).digest())
-    return digest.hexdigest()[:6]
+            found.update(name.encode() + hashlib.sha256(path.read_bytes()).digest())
+    return found.hexdigest()[:12]
 
 
 if __name__ == "__main__":

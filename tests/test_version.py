@@ -1,4 +1,4 @@
-"""Each build has its own version, which setup.py takes from git."""
+"""Each build has its own version, which setup.py takes from its sources and from git."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from pathlib import Path
 
 from packaging.version import Version
 
-stamp = runpy.run_path(str(Path(__file__).parents[1] / "setup.py"))["stamp"]
+import setup
+from setup import stamp
 
 
 def test_commits_changes_and_copies_have_their_own_versions(tmp_path: Path) -> None:
@@ -52,3 +53,14 @@ def test_commits_changes_and_copies_have_their_own_versions(tmp_path: Path) -> N
     assert stamp(root) == copied, "the dashboard's sources are not installed"
     (root / "swarmlet/a.py").write_text("changed again")
     assert len({changed, copied, stamp(root)}) == 3
+
+
+def test_only_the_sources_of_the_release_have_its_version(tmp_path, monkeypatch):
+    (tmp_path / "raft").mkdir()
+    (tmp_path / "swarmlet").mkdir()
+    (source := tmp_path / "raft/a.py").write_text("released")
+    monkeypatch.setattr(setup, "RELEASE_DIGEST", setup.digest(tmp_path))
+    assert stamp(tmp_path) == stamp(tmp_path) == setup.RELEASE
+    source.write_text("changed")
+    assert Version(stamp(tmp_path)) > Version(setup.RELEASE)
+    assert f"\n## {setup.RELEASE}" in Path(setup.__file__).with_name("CHANGELOG.md").read_text()

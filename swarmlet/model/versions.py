@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 
-#: As a build names them: 0.3.0, or 0.3.0.dev202701082120+g50bcdcd before that release.
+#: As a build names them: 1.0.1, or 1.0.1.dev202701082120+g50bcdcd before that release.
 _VERSION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9}){0,5})(?:\.dev([0-9]{1,20}))?")
 
 
