@@ -134,6 +134,7 @@ async def test_a_rollout_outlives_the_leaders_of_the_hub_and_of_a_site(tmp_path,
         token = (await hub("swarmlet fleet token -q")).strip()
         for host, name in (a2, "a"), (b, "b"):
             await host.run("swarmlet", "fleet", "join", token, "--name", name)
+        await hub("swarmlet fleet update --env-add KEY=key a b")
         await wait_for(h2, a="well", b="well")
         receiver = await hook.listen(lab, nursery, tmp_path)
         await hub("swarmlet build -q -t web:1 .")
@@ -147,7 +148,7 @@ async def test_a_rollout_outlives_the_leaders_of_the_hub_and_of_a_site(tmp_path,
             await eventually(states, until=lambda found: found == wanted, within=180, every=0.5)
 
         # Both leaders are lost between the waves. The next wave needs the image from the new one.
-        await hub(f"TAG=1 KEY=key {DEPLOY} --soak 10s --detach")
+        await hub(f"TAG=1 {DEPLOY} --soak 10s --detach")
         await eventually(partial(image_at, a2), until=bool, within=120)
         await hub("swarmlet fleet rollout pause shop")
         await wait_states("paused", "deployed", "waiting")
@@ -163,7 +164,7 @@ async def test_a_rollout_outlives_the_leaders_of_the_hub_and_of_a_site(tmp_path,
 
         # A revision that fails only after its deployment halts the rollout during the soak time.
         ends = "COMMAND='test $SITE = a && exec sleep 1000; sleep 6; exit 1'"
-        said = await hub(f"TAG=1 KEY=key {ends} {DEPLOY} --soak 1h", code=1, within=180)
+        said = await hub(f"TAG=1 {ends} {DEPLOY} --soak 1h", code=1, within=180)
         assert "halted: b: service shop_web" in said
         await hub("swarmlet fleet rollout resume shop --skip b --detach")
         await wait_states("rolling", "soaking", "skipped")
