@@ -28,7 +28,9 @@ _WINDOW: Final = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])-([01]?[0-9]|2[0-4
 
 
 def short_id(source: str) -> str:
-    """A commit's ID as people quote it. Any other ID stays whole."""
+    """A commit's ID, or that of a hub's order (fleet.py), as people quote it."""
+    if order := re.fullmatch(r"([0-9]+)\.[0-9]+\.[0-9]+", source):
+        return f"fleet revision {order[1]}"
     return source[:12] if re.fullmatch("[0-9a-f]{40,64}", source) else source
 
 

@@ -108,5 +108,5 @@ def _state_of(
         return {"State": "deployed"}
     # An error without a wanted ID is that of a leader which was away for a moment.
     if id_ in follow["Rejected"] or (error and follow["Wanted"] and IMAGES_MISSING not in error):
-        return {"State": "failed", "Message": error.replace(id_, name)}
-    return {"State": "deploying", "Message": (error or follow["Waiting"]).replace(id_, name)}
+        return {"State": "failed", "Message": error}
+    return {"State": "deploying", "Message": error or follow["Waiting"]}

@@ -9,7 +9,6 @@ from swarmlet.manager import stacks
 from swarmlet.manager.view import View
 from swarmlet.model import DeployState, FollowedStack, StackRevision, Table
 from swarmlet.model.stacks import short_id
-lazy from swarmlet.model import fleet
 
 NOTE, WARNING, _ = Severity
 DRIFT_SHOWN = 5
@@ -26,7 +25,7 @@ def stack_conditions(site: Site, view: View) -> Iterator[Condition]:
         yield _followed(row, activity.reports.get(name))
         if name not in unsettled and (lines := stacks.drift_of(view.state, row)):
             more = f" and {len(lines) - DRIFT_SHOWN} more" if len(lines) > DRIFT_SHOWN else ""
-            summary = f"stack {name} has drifted from {_applied(row) or 'its revision'}"
+            summary = f"stack {name} has drifted from {short_id(row.applied) or 'its revision'}"
             command = f"swarmlet stack rollback --to {row.revision} {name}"
             cause = ", ".join(lines[:DRIFT_SHOWN]) + more
             yield Condition("stack-drift", name, WARNING, summary, cause, command)
@@ -44,15 +43,9 @@ def _unfinished(row: StackRevision, state: DeployState) -> Condition:
     return Condition("stack-unfinished", name, WARNING, summary, cause, command)
 
 
-def _applied(row: FollowedStack) -> str:
-    if row.source == fleet.SOURCE and row.applied:
-        return f"the hub's revision {row.applied.partition('.')[0]}"
-    return short_id(row.applied)
-
-
 def _followed(row: FollowedStack, report: stacks.Report | None) -> Condition:
     command = f"swarmlet stack following {row.id}"
-    at = f"is at {_applied(row)}" if row.applied else "has nothing deployed"
+    at = f"is at {short_id(row.applied)}" if row.applied else "has nothing deployed"
     summary = f"stack {row.id} follows {row.settings.get('URL', f'the {row.source}')} and {at}"
     if error := stacks.error_of(row, report):
         return Condition("stack-follow", row.id, WARNING, summary, error, command)

@@ -72,7 +72,7 @@ async def test_a_fleet_in_a_browser():
             anna.follow("see when the site was last heard of")
             order = re.compile("ship *Silent.*north *Warning.*south *Well")
             expect(anna.main.get_by_role("table", name="sites")).to_contain_text(order)
-            anna.sees("Stack shop has drifted from the hub's revision 1")
+            anna.sees("Stack shop has drifted from fleet revision 1")
             anna.inspect("fleet")
 
             vera = Visitor(browser, anna.address)
