@@ -47,7 +47,7 @@ class App:
 
     def __init__(self, host: str = "", context: str = "", site: str = "") -> None:
         """The values of the flags. With a *site*, the other two name its hub."""
-        self._flags, self._site = (host, context), site
+        self._flags, self.site = (host, context), site
         self._target: dict[str, str] | None = None
         self._transport: Transport | None = None
         self._client: Client | None = None
@@ -56,8 +56,8 @@ class App:
     @property
     def host(self) -> str:
         """Raises ClientError for a context that cannot be used."""
-        if self._site:
-            return f"site {self._site}"
+        if self.site:
+            return f"site {self.site}"
         if self._target is None:
             self._target = _find_target(*self._flags)
         return self._target["Host"]
@@ -65,18 +65,18 @@ class App:
     @property
     def is_remote(self) -> bool:
         """Whether the daemon is on another machine, and so has other files than this one."""
-        return bool(self._site) or self.host.startswith(REMOTE_SCHEMES)
+        return bool(self.site) or self.host.startswith(REMOTE_SCHEMES)
 
     @property
     def has_flags(self) -> bool:
         """Whether the command line itself says where the daemon is."""
-        return any((*self._flags, self._site))
+        return any((*self._flags, self.site))
 
     @property
     def transport(self) -> Transport | None:
-        if self._transport is None and self._site:
+        if self._transport is None and self.site:
             hub = App(*self._flags)
-            self._transport = SiteTransport(lambda: hub.for_thread().client, self._site)
+            self._transport = SiteTransport(lambda: hub.for_thread().client, self.site)
         elif self._transport is None and self.is_remote:
             credentials = self._target or {}
             if "Token" not in credentials and self.host.startswith("https://"):
@@ -92,14 +92,14 @@ class App:
 
     def for_thread(self) -> App:
         """The same daemon with a client of its own."""
-        other = App(*self._flags, self._site)
+        other = App(*self._flags, self.site)
         other._transport, other._target = self.transport, self._target
         return other
 
     def require_local(self, what: str, advice: str = "") -> None:
         """Raises Failure if the daemon is on another machine."""
         if self.is_remote:
-            local = "leave out --site" if self._site else "add `--context default`"
+            local = "leave out --site" if self.site else "add `--context default`"
             advice = advice or f"run it there, or {local} for this machine"
             raise Failure(
                 f"{what} works only on the daemon's machine, not via {self.host}; {advice}"

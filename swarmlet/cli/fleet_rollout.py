@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections import Counter
 from typing import TYPE_CHECKING, Any
@@ -79,6 +80,7 @@ def show_waves(plan: Mapping[str, Any]) -> None:
 
 def watch(app: App, stack: str, number: int) -> None:
     """Until the rollout has ended. Raises Failure unless it is complete."""
+    sys.stdout.flush()  # in a log, what was printed so far comes before the progress
     shown: dict[str, str] = {}
     answered_at = time.monotonic()
     while True:
@@ -101,13 +103,13 @@ def watch(app: App, stack: str, number: int) -> None:
             if rollout["Phase"] == "complete":
                 return emit(f"The rollout is complete: {_counts(rollout)}.")
             if rollout["Phase"] != "rolling":
-                raise Failure(_phase(rollout))
+                raise Failure(f"the {_phase(rollout)}")
         time.sleep(LOOK_SECONDS)  # noqa: TID251 (the command line has no event loop)
 
 
 def _phase(rollout: Mapping[str, Any]) -> str:
     what = rollout["Release"] or f"revision {rollout['Revision']}"
-    text = f"the rollout of {what} is {rollout['Phase']}"
+    text = f"rollout of {what} is {rollout['Phase']}"
     return f"{text}: {rollout['Message']}" if rollout["Message"] else text
 
 
@@ -154,7 +156,7 @@ def rollout(
 def _show_status(app: App, stack: str | None, format_: str) -> None:
     if stack:
         found = app.client.get(f"{STACKS}/{stack}")
-        progress(f"{stack}: {_phase(found)}")
+        progress(f"The {_phase(found)}")
         sites = [site | {"Revision": str(site["Revision"] or "")} for site in found["Sites"]]
         runs = ("VERSION", "Version") if found["Release"] else ("REVISION", "Revision")
         show(sites, (("SITE", "Name"), runs, ("STATE", "State"), ("MESSAGE", "Message")), format_)

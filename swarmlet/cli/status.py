@@ -43,6 +43,9 @@ def status(app: App, format_: str, all_: bool, watch: bool) -> int:
     shown: object = None
     while True:
         document = _ask(app)
+        if app.site and not format_:
+            for one in document["Conditions"]:
+                one["Command"] = _through_hub(one["Command"], app.site)
         lines = [] if format_ else list(describe(document, time.time(), all_=all_))
         redraws = watch and not format_ and can_redraw()
         # A log gets no new entry only because an age in a text has grown.
@@ -87,6 +90,13 @@ def _ask(app: App) -> dict[str, Any]:
             "Overview": None,
         }
     return document
+
+
+def _through_hub(command: str, site: str) -> str:
+    """A command with a comment says itself where it is to run."""
+    if command.startswith("swarmlet ") and " # " not in command:
+        return command.replace("swarmlet", f"swarmlet --site {site}", 1)
+    return command
 
 
 def describe(document: Mapping[str, Any], now: float, *, all_: bool = False) -> Iterator[str]:

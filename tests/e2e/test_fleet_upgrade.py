@@ -85,6 +85,7 @@ async def test_sites_are_upgraded_in_waves_and_go_back() -> None:
         said = await hub(f"{UPGRADE} {good}", within=SECONDS)
         assert "complete: 1 deployed, 1 offline" in said
         await eventually(partial(own_upgrade, a), until=lambda one: one["FinalizesAt"])
+        assert "$ swarmlet --site a upgrade" in await hub("swarmlet --site a status")
         await b.boot()
         await packaged.boot(b)
         await wait_versions("a=2.0", "b=2.0")
