@@ -1,6 +1,6 @@
 import { Compass } from "lucide-preact";
 import { render } from "preact";
-import { useEffect, useErrorBoundary, useState } from "preact/hooks";
+import { useEffect, useErrorBoundary, useLayoutEffect, useState } from "preact/hooks";
 import { LocationProvider, Route, Router, useLocation } from "preact-iso/router";
 import { checkSession, user } from "./api/client.ts";
 import { Empty, Message, Notice, Page, type Parent } from "./components/basics.tsx";
@@ -57,7 +57,7 @@ function App() {
 /** Until the daemon has said whose the stored session is. */
 function Connecting() {
   const [error, setError] = useState("");
-  useEffect(() => {
+  useLayoutEffect(() => {
     const check = () => checkSession().catch((thrown: Error) => setError(thrown.message));
     check();
     const timer = setInterval(check, 3000);

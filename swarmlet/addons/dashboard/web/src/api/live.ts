@@ -7,7 +7,7 @@
  */
 
 import { computed, effect, signal } from "@preact/signals";
-import { useEffect } from "preact/hooks";
+import { useLayoutEffect } from "preact/hooks";
 import { SITE } from "../lib/site.ts";
 import { ApiError, call, checkSession, read, user } from "./client.ts";
 import type { Node, Service, Status, Task } from "./types.ts";
@@ -112,7 +112,8 @@ export const doubt = computed(() => {
 export function useLive<T>(target: string, refresh: Refresh = { watched: true }): Live<T> {
   const resource = resources.get(target) ?? new Resource(target, refresh);
   resources.set(target, resource);
-  useEffect(() => {
+  // Before the browser paints, which would hold the request back for a tenth of a second.
+  useLayoutEffect(() => {
     if (resource.users++ === 0) resource.load();
     list();
     return () => {
