@@ -357,6 +357,7 @@ class Manager:
                 await self._keep_membership(leadership)
             finally:
                 self.term = None
+                leadership.ended.set()
                 logger.info("leadership ended term=%d", status.term)
 
     async def _make_ingress_network(self, control: Control) -> None:

@@ -59,7 +59,7 @@ from swarmlet.manager.encryption import (
     is_first_key_awaited,
     may_yet_encrypt,
 )
-from swarmlet.manager.errors import BadRequest, Conflicting, NoSuchImage, TooLarge
+from swarmlet.manager.errors import BadRequest, Conflicting, NoSuchImage, TooLarge, Unavailable
 from swarmlet.manager.gossipkeys import revoked, rotated
 from swarmlet.manager.hostconflicts import port_faults, usable_host
 from swarmlet.manager.imagepins import (
@@ -153,18 +153,22 @@ class Control:
         await self._leadership.hear_nodes(until)
 
     async def watch(self, tables: Sequence[Table], since: str, seconds: float) -> str:
-        """Return the cursor of *tables* once it differs from *since*, or after *seconds*."""
+        """Return the cursor of *tables* once it differs from *since*, or after *seconds*.
+
+        Raises Unavailable when this node no longer leads.
+        """
         leadership = self._leadership
         store, observations = leadership.store, leadership.observations
         deadline = trio.current_time() + seconds
-        while True:
+        while not leadership.ended.is_set():
             index, reports = leadership.news()
             cursor = kinds.cursor(store.state, tables, f"{leadership.term}.{reports}")
             if cursor != since or trio.current_time() >= deadline:
                 return cursor
             waits = partial(store.wait_beyond, index), partial(observations.wait_beyond, reports)
             with trio.move_on_at(deadline):
-                await wait_any(waits)
+                await wait_any([*waits, leadership.ended.wait])
+        raise Unavailable("this node does not lead the swarm now; try again in a moment")
 
     # Services.
 

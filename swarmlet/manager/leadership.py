@@ -108,6 +108,7 @@ class Leadership:
         self.after_boot = after_boot  #: as in View
         self.rng = rng
         self.boundary = boundary
+        self.ended = trio.Event()
         self.led_from = store.state.index + 1
         self._refused: dict[str, set[str]] = {}  # what was logged already
         self._preset = PresetChoice(round_trips)

@@ -65,3 +65,15 @@ async def test_what_a_node_reports_is_a_change_of_tasks(node: Leader) -> None:
 @pytest.mark.parametrize("query", ["", "kind=tasks", *(f"kind=task&wait={n}" for n in ("x", 31))])
 async def test_an_unknown_kind_or_a_bad_wait_is_refused(node: Leader, query: str) -> None:
     assert (await node.ask("GET", f"/swarmlet/watch?{query}"))[0] == 400
+
+
+async def test_it_ends_with_the_leadership(node, autojump_clock, nursery):
+    since = await cursor(node, "secret")
+
+    async def step_down():
+        await trio.sleep(2)
+        node.leadership.ended.set()
+
+    nursery.start_soon(step_down)
+    status, _ = await node.ask("GET", f"/swarmlet/watch?kind=secret&since={since}")
+    assert (status, trio.current_time()) == (503, 2)

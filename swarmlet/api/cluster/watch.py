@@ -7,8 +7,6 @@ lost, and the leader keeps nothing for a client.
 
 from __future__ import annotations
 
-import trio
-
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
 from swarmlet.http.exchange import Answer, ApiError, json_response
@@ -16,8 +14,6 @@ from swarmlet.model import Table
 
 #: Well below the time that a node waits for the leader's answer (forwarding.py).
 WAIT_SECONDS_MAX = 30.0
-#: How often a waiting call checks that this node still leads.
-LEADER_CHECK_SECONDS = 1.0
 
 
 async def watch(call: Call) -> Answer:
@@ -32,12 +28,7 @@ async def watch(call: Call) -> Answer:
         seconds = -1.0
     if not 0 <= seconds <= WAIT_SECONDS_MAX:
         raise ApiError(400, f"wait: give 0 to {WAIT_SECONDS_MAX:g} seconds")
-    deadline = trio.current_time() + seconds
-    while True:
-        left = deadline - trio.current_time()
-        cursor = await call.control.watch(tables, since, min(left, LEADER_CHECK_SECONDS))
-        if cursor != since or left <= LEADER_CHECK_SECONDS:
-            return json_response({"Cursor": cursor})
+    return json_response({"Cursor": await call.control.watch(tables, since, seconds)})
 
 
 ROUTES = (Route("GET", "/swarmlet/watch", watch, Right.READ),)
