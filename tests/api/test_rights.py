@@ -98,6 +98,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
     assert {r.pattern: r.right for r in of_fleets if r.right is not Right.MANAGE} == {
         "/swarmlet/fleet/credentials": Right.RELAY,
         "/swarmlet/fleet/fetch": Right.RELAY,
+        "/swarmlet/fleet/upgrade/fetch": Right.RELAY,
     }
     routes = tuple(route for route in routes if route not in of_fleets)
     by_right = {

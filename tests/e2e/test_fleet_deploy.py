@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 from functools import partial
 
 import pytest
 
+from tests.api.test_upgrade import DATA, DIGEST, PACKAGE
 from tests.e2e.cluster import Swarm, a_few_at_once
 from tests.e2e.test_alerts import Receiver
 from tests.e2e.test_fleet import start, wait_for
@@ -171,6 +173,17 @@ async def test_a_rollout_outlives_the_leaders_of_the_hub_and_of_a_site(tmp_path,
         await hub("swarmlet fleet rollout rm shop")
         assert await hub("swarmlet fleet rollout status --format '{{.Name}}'") == ""
         assert await image_at(b) == "web:1"
+
+        # The hub keeps a second copy of a package. A site that pip has installed says so.
+        await h2.api("PUT", f"/swarmlet/fleet/upgrade/packages/{DIGEST}?size={len(DATA)}", DATA)
+        packages = [PACKAGE | {"Version": "999.0"}]
+        await h2.api("POST", "/swarmlet/fleet/upgrade", json.dumps({"Packages": packages}).encode())
+        await eventually(
+            partial(hub, "swarmlet fleet rollout status swarmlet 2>&1"),
+            until=lambda said: re.search("is halted: .* was installed by pip", said),
+        )
+        copies = [host.state_dir / "images/blobs" / DIGEST.replace(":", "/") for host in (h2, h3)]
+        await eventually(lambda: all(copy.exists() for copy in copies), until=bool, within=120)
 
         # A silent site is an alert.
         await hub(f"swarmlet alert add ops --to http://{receiver}/ --after 1s")
