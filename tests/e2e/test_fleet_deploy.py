@@ -183,7 +183,7 @@ async def test_a_rollout_outlives_the_leaders_of_the_hub_and_of_a_site(tmp_path,
             until=lambda said: re.search("is halted: .* was installed by pip", said),
         )
         copies = [host.state_dir / "images/blobs" / DIGEST.replace(":", "/") for host in (h2, h3)]
-        await eventually(lambda: all(copy.exists() for copy in copies), until=bool, within=120)
+        await eventually(lambda: all(copy.exists() for copy in copies), within=120)
 
         # A silent site is an alert.
         await hub(f"swarmlet alert add ops --to http://{receiver}/ --after 1s")
