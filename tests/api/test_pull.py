@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from swarmlet.api.host import progress
 from swarmlet.images.manifest import OCI_INDEX
 from swarmlet.images.policy import RegistryPolicy
 from tests.api.fake import H1
@@ -29,10 +30,19 @@ pytestmark = [
 ]
 
 IMAGE = make_image(tar_of(("a", b"1")))
+PROGRESS_REPORTS = "Downloading", "Download complete"
+
+
+@pytest.fixture(autouse=True)
+def frequent_reports(monkeypatch):
+    """Each pull reports its progress, as it otherwise does only on a slow machine."""
+    monkeypatch.setattr(progress, "PROGRESS_SECONDS", 0.001)
 
 
 def told(text: bytes) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in text.splitlines()]
+    """Leave out the reports of progress, whose number depends on how long the pull takes."""
+    lines = map(json.loads, text.splitlines())
+    return [line for line in lines if line.get("status") not in PROGRESS_REPORTS]
 
 
 async def test_image_is_pulled_by_name_and_by_digest(api: Api, tmp_path: Path) -> None:
