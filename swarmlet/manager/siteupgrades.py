@@ -72,7 +72,8 @@ def next_step(order: Order, site: Site) -> Upgrade | Start | Progress:
             return _start_if_behind(order, site)
         updated = replace(own, order=order.id, awaits_fleet=not order.is_complete)
         return updated if updated != own else _progress(own, site, is_rollback=False)
-    if serial > own_serial and number <= own_number:
+    # Revision numbers begin again on a hub that was restored, or that has removed the rollout.
+    if serial > own_serial and number <= own_number and not is_older(own.release, order.release):
         return _roll_back(own, order)
     if serial == own_serial and (own.halted or own.phase is not ROLLED_BACK):
         return _progress(own, site, is_rollback=True)

@@ -19,12 +19,14 @@ class Site(Swarm):
         super().__init__(*names, **options)
         self.upgrade, self.problems = replace(ASKED, phase=FINALIZED, release="1", is_over=True), {}
 
+    def as_reported(self):
+        versions = {name: report.running for name, report in self.reports.items()}
+        return siteupgrades.Site(self.upgrade, versions, self.down, self.problems)
+
     def follow(self, order):
         """Return the state and the message in which the site comes to rest."""
         for _ in range(100):
-            versions = {name: report.running for name, report in self.reports.items()}
-            site = siteupgrades.Site(self.upgrade, versions, self.down, self.problems)
-            match step := siteupgrades.next_step(order, site):
+            match step := siteupgrades.next_step(order, self.as_reported()):
                 case Start():
                     fields = {"order": order.id, "awaits_fleet": not order.is_complete}
                     known = tuple(self.problems)
@@ -101,6 +103,17 @@ def test_a_rollback_ends_at_the_ordered_release_though_that_was_never_finalized(
     site.follow(COMPLETE)
     assert (site.follow(Order("2.20.0", "3", False)), site.versions) == (("deployed", ""), "3")
     assert (site.follow(Order("1.30.0", "2", True)), site.versions) == (("deployed", ""), "2")
+
+
+@pytest.mark.parametrize("waited", [0, 2 * FINALIZE_AFTER])
+def test_a_newer_release_is_no_rollback_though_the_hub_counts_its_revisions_anew(waited):
+    site = Site("m1")
+    site.follow(earlier := Order("3.10.0", "2", True))
+    site.now += waited
+    site.follow(earlier)
+    order = Order("1.50.0", "3", False)
+    assert siteupgrades.next_step(order, site.as_reported()) == Start()
+    assert (site.follow(order), site.versions) == (("deployed", ""), "3")
 
 
 def test_a_hub_is_not_finalized_while_the_upgrade_of_its_sites_is_halted():
