@@ -12,7 +12,7 @@ What always holds
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from swarmlet.manager import upgrades
@@ -31,18 +31,24 @@ class Order:
 
 
 @dataclass(frozen=True, slots=True)
+class SiteNode:
+    name: str  # boxes that were set up from one image often share it
+    version: str
+    is_down: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Site:
     upgrade: Upgrade | None
-    versions: Mapping[str, str]  # of all nodes, by their names
-    down: Collection[str] = ()
+    nodes: Sequence[SiteNode]
     problems: Mapping[str, str] = frozendict()  # of the services that are not well, by their names
 
-    def behind(self, release: str) -> list[str]:
-        return sorted(
-            name
-            for name, version in self.versions.items()
-            if version != release and not is_older(release, version)
-        )
+    def behind(self, release: str) -> list[SiteNode]:
+        return [
+            node
+            for node in self.nodes
+            if node.version != release and not is_older(release, node.version)
+        ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,9 +103,10 @@ def _start_if_behind(order: Order, site: Site) -> Start | Progress:
     is_halted = last is not None and last.halted and last.release == order.release
     if not (is_halted or site.behind(order.release)):
         return Progress(order.id, "deployed")
-    for name, version in sorted(site.versions.items()):
-        if is_older(order.release, version):
-            return Progress(order.id, "failed", f"{name} runs the newer version {version}")
+    for node in site.nodes:
+        if is_older(order.release, node.version):
+            reason = f"{node.name} runs the newer version {node.version}"
+            return Progress(order.id, "failed", reason)
     return Start()
 
 
@@ -110,11 +117,12 @@ def _progress(own: Upgrade, site: Site, *, is_rollback: bool) -> Progress:
         return Progress(own.order, "deployed" if own.phase is ROLLED_BACK else "deploying")
     if is_going_back(own):
         return Progress(own.order, "failed", "a user has rolled it back at the site")
-    behind, count = site.behind(own.release), len(site.versions)
-    if own.phase is UPGRADING or any(name not in site.down for name in behind):
+    behind, count = site.behind(own.release), len(site.nodes)
+    if own.phase is UPGRADING or not all(node.is_down for node in behind):
         message = f"{count - len(behind)} of {count} nodes run {own.release}"
         return Progress(own.order, "deploying", message)
     for name, problem in sorted(site.problems.items()):
         if own.awaits_fleet and name not in own.known_problems:
             return Progress(own.order, "unhealthy", problem)
-    return Progress(own.order, "deployed", f"{behind[0]} is off, and catches up" if behind else "")
+    message = f"{behind[0].name} is off, and catches up" if behind else ""
+    return Progress(own.order, "deployed", message)

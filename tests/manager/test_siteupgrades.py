@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from swarmlet.manager import siteupgrades, upgrades
-from swarmlet.manager.siteupgrades import Order, Progress, Start
+from swarmlet.manager.siteupgrades import Order, Progress, SiteNode, Start
 from swarmlet.manager.upgrades import FINALIZE_AFTER, FINALIZED, UPGRADED, Wait
 from tests.manager.test_upgrades import ASKED
 from tests.manager.test_upgrades import Site as Swarm
@@ -20,8 +20,11 @@ class Site(Swarm):
         self.upgrade, self.problems = replace(ASKED, phase=FINALIZED, release="1", is_over=True), {}
 
     def as_reported(self):
-        versions = {name: report.running for name, report in self.reports.items()}
-        return siteupgrades.Site(self.upgrade, versions, self.down, self.problems)
+        nodes = [
+            SiteNode(name, report.running, name in self.down)
+            for name, report in self.reports.items()
+        ]
+        return siteupgrades.Site(self.upgrade, nodes, self.problems)
 
     def follow(self, order):
         """Return the state and the message in which the site comes to rest."""
@@ -83,6 +86,11 @@ def test_a_node_that_is_off_is_named():
     assert (site.follow(NEW), site.versions) == (("deployed", "w1 is off, and catches up"), "21")
     site.down.clear()
     assert (site.follow(NEW), site.versions) == (("deployed", ""), "22")
+
+
+def test_a_node_is_not_hidden_by_another_of_its_name():
+    nodes = [SiteNode("raspberrypi", version, is_down=False) for version in "12"]
+    assert siteupgrades.next_step(NEW, siteupgrades.Site(None, nodes)) == Start()
 
 
 def test_what_a_user_has_done_at_the_site_is_not_undone():

@@ -30,7 +30,7 @@ from swarmlet.http.exchange import Answer, ApiError, Response, json_response
 from swarmlet.images.reference import Digest
 from swarmlet.manager import siteupgrades
 from swarmlet.manager.errors import BadRequest, Conflicting
-from swarmlet.manager.siteupgrades import Order, Progress, Site, Start
+from swarmlet.manager.siteupgrades import Order, Progress, Site, SiteNode, Start
 from swarmlet.manager.upgrades import UPGRADE_ID
 from swarmlet.manager.view import View
 from swarmlet.model import Package, Table, Upgrade
@@ -41,10 +41,11 @@ KNOWN_PROBLEMS_MAX = 1000
 
 
 def _site(view: View, problems: dict[str, str]) -> Site:
-    nodes = {node_name(node, node.id): node for node in view.state.nodes.values()}
-    versions = {name: node.facts.engine_version for name, node in nodes.items()}
-    down = {name for name, node in nodes.items() if node_state(node, view) == "down"}
-    return Site(upgrader.stored(view), versions, down, problems)
+    nodes = (
+        SiteNode(node_name(one, one.id), one.facts.engine_version, node_state(one, view) == "down")
+        for one in view.state.nodes.values()
+    )
+    return Site(upgrader.stored(view), sorted(nodes, key=lambda node: node.name), problems)
 
 
 async def take_step(call: Call) -> Answer:
