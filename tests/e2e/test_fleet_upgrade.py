@@ -1,4 +1,4 @@
-"""`fleet upgrade` with real packages, and sites behind routers that run them under systemd."""
+"""`fleet upgrade` with real packages under systemd. One site has a router, and one a worker."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.e2e.cluster import a_few_at_once
+from tests.e2e.cluster import CLEAR_TEXT, a_few_at_once
 from tests.e2e.test_fleet import start, wait_for
 from tests.e2e.test_fleet_deploy import received
 from tests.e2e.test_remote import Desk
@@ -31,25 +31,27 @@ async def own_upgrade(host):
 
 
 async def test_sites_are_upgraded_in_waves_and_go_back() -> None:
-    async with Lab(3, behind=2) as lab:
-        first, a, b = lab.hosts
+    async with Lab(4, behind=1) as lab:
+        first, b, worker_of_b, a = lab.hosts
         packages = Packages(Path(lab.folder) / "packages")
         program = packages.become("1.0")
 
         async def install(host):
             await (await packaged.boot(host)).run(program, "install")
 
-        await a_few_at_once(install, [a, b])
+        await a_few_at_once(install, [a, b, worker_of_b])
         await start(first)
-        for host in lab.hosts:
-            await host.run("swarmlet", "init")
+        for host in first, a, b:
+            await host.run("swarmlet", "init", *CLEAR_TEXT)
+        token = (await b.run("swarmlet", "token", "worker", "-q")).stdout.strip()
+        await worker_of_b.run("swarmlet", "join", "--token", token, f"{b.address}:7947")
         hub = Desk(first)
         del first.environment["SWARMLET_HOST"]
         await hub(f"swarmlet fleet init --address {first.address}")
         token = (await hub("swarmlet fleet token -q")).strip()
         for host, name in (a, "a"), (b, "b"):
             await host.run("swarmlet", "fleet", "join", token, "--name", name)
-        await wait_for(first, a="well", b="well")
+        await wait_for(first, a="well", b="warning")  # it would not survive the loss of its manager
 
         async def wait_versions(*wanted):
             async def versions():
@@ -57,6 +59,10 @@ async def test_sites_are_upgraded_in_waves_and_go_back() -> None:
                 return tuple(sorted(said.splitlines()))
 
             await eventually(versions, until=lambda found: found == wanted, within=SECONDS, every=1)
+
+        async def nodes_of_b():
+            said = await hub("swarmlet --site b node ls --format '{{.EngineVersion}}'")
+            return said.split()
 
         # A bad package halts at the first site, which goes back.
         bad = packages.archive("1.1", daemon=REFUSES)
@@ -89,7 +95,9 @@ async def test_sites_are_upgraded_in_waves_and_go_back() -> None:
         await b.boot()
         await packaged.boot(b)
         await wait_versions("a=2.0", "b=2.0")
+        assert await nodes_of_b() == ["2.0", "2.0"]
         assert "none is downgraded" in await hub(f"{UPGRADE} {bad}", code=1)
 
         await hub("swarmlet fleet rollout rollback swarmlet")
         await wait_versions("a=1.0", "b=1.0")
+        assert await nodes_of_b() == ["1.0", "1.0"]
