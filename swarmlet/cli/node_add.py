@@ -6,6 +6,7 @@ travel on standard input: a join token that admits one node, and the password fo
 
 from __future__ import annotations
 
+import re
 import shlex
 import shutil
 import subprocess
@@ -64,11 +65,20 @@ STAGE = "/opt/.swarmlet-new"
 UNPACK = f"rm -rf {STAGE} && mkdir -p {STAGE} && tar -xzo -C {STAGE} || ! rm -rf {STAGE}"
 
 
+def ssh_destination(target: str) -> list[str]:
+    """Return ssh's arguments for [USER@]HOST[:PORT]. With a port, an IPv6 address has brackets."""
+    if found := re.fullmatch(r"([^:]*@)?(?:\[(.+)\]|([^:]+)):([0-9]+)", target):
+        user, ipv6, host, port = found.groups("")
+        return ["-p", port, "--", f"{user}{ipv6}{host}"]
+    return ["--", target]
+
+
 class Ssh:
     """Runs scripts as root on one machine, all over one connection."""
 
     def __init__(self, target: str, control: Path) -> None:
         self.target = target
+        self._destination = ssh_destination(target)
         # A connection outlives a command that was killed, but not for long.
         self._ssh = ["ssh", *SSH_OPTIONS, f"-oControlPath={control}", "-oControlPersist=600"]
         self._sudo: list[str] = []
@@ -97,7 +107,7 @@ class Ssh:
 
     def run(self, script: str, stdin: bytes = b"") -> str:
         """Return the output of *script*. Raises Failure with what it said."""
-        words = [*self._ssh, "--", self.target, shlex.join([*self._sudo, "sh", "-c", script])]
+        words = [*self._ssh, *self._destination, shlex.join([*self._sudo, "sh", "-c", script])]
         done = subprocess.run(words, input=self._password + stdin, capture_output=True)  # noqa: TID251
         if done.returncode:
             said = (done.stdout + done.stderr).decode(errors="replace").strip()
@@ -116,7 +126,7 @@ class Ssh:
         return False
 
     def close(self) -> None:
-        words = [*self._ssh, "-Oexit", "--", self.target]
+        words = [*self._ssh, "-Oexit", *self._destination]
         subprocess.run(words, capture_output=True)  # noqa: TID251 (not in the daemon)
 
 
@@ -249,7 +259,7 @@ def _role_of(node: Any) -> str:
     multiple=True,
     help="Install this package in place of a copy of this node's, as for another architecture.",
 )
-@argument("targets", metavar="[USER@]HOST...", nargs=-1, required=True)
+@argument("targets", metavar="[USER@]HOST[:PORT]...", nargs=-1, required=True)
 @pass_app
 def add(
     app: App,

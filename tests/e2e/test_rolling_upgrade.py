@@ -76,7 +76,7 @@ def root_at(host: Host) -> str:
 async def test_nodes_are_added_over_ssh_and_upgrade_under_load() -> None:
     async with site(3, "--autolock") as s:
         _, h2, h3 = s.hosts
-        add = "node", "add", "--manager", root_at(h2), f"admin@{h3.address}"
+        add = "node", "add", "--manager", root_at(h2), f"admin@{h3.address}:22"
         half = await s.typed(*add, stdin="wrong\n", check=False)
         assert (half.code, half.stdout) == (1, "h2 is a manager of this swarm\n"), half
         assert "sudo refuses" in half.stderr
