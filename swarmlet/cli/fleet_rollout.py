@@ -122,13 +122,13 @@ def _counts(rollout: Mapping[str, Any]) -> str:
 @option("--skip", multiple=True, metavar="SITE", help="With resume: go on without this site.")
 @option("-d", "--detach", is_flag=True, help="With resume: do not wait for the rollout.")
 @format_option
-@argument("action", type=Choice("status", "pause", "resume", "rollback", "rm"), metavar="ACTION")
+@argument("action", type=Choice("status", "pause", "resume", "rollback", "rm"), default="status")
 @argument("stack", required=False)
 @pass_app
 def rollout(
     app: App, action: str, stack: str | None, skip: tuple[str, ...], detach: bool, format_: str
 ) -> None:
-    """Show or steer rollouts. ACTION is status, pause, resume, rollback or rm.
+    """Show or steer rollouts. ACTION is status (the default), pause, resume, rollback or rm.
 
     `resume` has the sites that have failed try again. `rollback` returns all sites to the revision
     before. `rm` makes the hub forget the stack, which the sites keep running. The rollout of

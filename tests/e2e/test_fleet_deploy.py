@@ -171,7 +171,7 @@ async def test_a_rollout_outlives_the_leaders_of_the_hub_and_of_a_site(tmp_path,
         await hub("swarmlet fleet rollout resume shop --skip b --detach")
         await wait_states("rolling", "soaking", "skipped")
         await hub("swarmlet fleet rollout rm shop")
-        assert await hub("swarmlet fleet rollout status --format '{{.Name}}'") == ""
+        assert await hub("swarmlet fleet rollout --format '{{.Name}}'") == ""
         assert await image_at(b) == "web:1"
 
         # The hub keeps a second copy of a package. A site that pip has installed says so.
