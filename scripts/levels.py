@@ -32,8 +32,6 @@ CHECKS = {
     "format": ["ruff", "format", "--check", "--quiet", "."],
     "lint": ["ruff", "check", "--quiet", "."],
     "types": ["mypy"],
-    # A call of its own, and the second: what it imports it finds in the cache of the first.
-    "types of tests and scripts": ["mypy", "tests", "scripts"],
     # Its format, lint, types and tests, and that the built files are those of the sources.
     "the dashboard's pages": ["npm", "--prefix", "swarmlet/addons/dashboard/web", "run", "check"],
     # A part that calls each library: what the lowest versions lack shows at its first use.

@@ -142,7 +142,7 @@ def fail_checks(host: Host) -> None:
             session.wait = AsyncMock(return_value=ExitStatus(1))
         return session
 
-    host.runtime.enter = enter  # type: ignore[method-assign]
+    host.runtime.enter = enter
 
 
 def stop_slowly(host: Host, monkeypatch) -> list[tuple[float, float]]:

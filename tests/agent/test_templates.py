@@ -30,7 +30,7 @@ PLACE = Place("n7", "pump", "x86_64")
 
 
 def task(*env: str, slot: int = 2, **fields: object) -> TaskAssignment:
-    container = ContainerTemplate(image="app", env=env, **fields)  # type: ignore[arg-type]
+    container = ContainerTemplate(image="app", env=env, **fields)
     return TaskAssignment(
         id=TaskId("t1"),
         service=ServiceId("s1"),

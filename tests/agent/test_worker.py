@@ -132,9 +132,9 @@ def assigned(desired: Desired, id_: TaskId = WEB) -> Assignment:
 async def working(state: ContainerState, *, slow: bool = False) -> AsyncIterator[Worker]:
     """A worker that has found the task's container as *state* says."""
     worker = Worker(
-        executor=Executor(Runtime(state), Volumes(Path("/nowhere"))),  # type: ignore[arg-type]
-        images=Images(slow=slow),  # type: ignore[arg-type]
-        network=Network(),  # type: ignore[arg-type]
+        executor=Executor(Runtime(state), Volumes(Path("/nowhere"))),
+        images=Images(slow=slow),
+        network=Network(),
         place=Place("n1", "n1", "x86_64"),
         connected=lambda: True,
         wait_connected=trio.sleep_forever,

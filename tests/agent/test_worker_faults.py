@@ -68,9 +68,9 @@ class Host:
     @asynccontextmanager
     async def daemon(self, assignment: Assignment) -> AsyncIterator[Worker]:
         worker = Worker(
-            executor=Executor(self.runtime, self.volumes),  # type: ignore[arg-type]
-            images=self.images,  # type: ignore[arg-type]
-            network=self.network,  # type: ignore[arg-type]
+            executor=Executor(self.runtime, self.volumes),
+            images=self.images,
+            network=self.network,
             place=Place("n1", "n1", "x86_64"),
             connected=lambda: self.is_connected,
             wait_connected=trio.sleep_forever,
@@ -168,7 +168,7 @@ async def test_each_step(
         print(f"{step} raises {kind}")
         host, faults = Host(tmp_path), Faults(of=VICTIM)
         async with host.daemon(assigned(NEIGHBOUR)) as worker:
-            await until(lambda w=worker: w.observations[NEIGHBOUR].ready)  # type: ignore[misc]
+            await until(lambda w=worker: w.observations[NEIGHBOUR].ready)
         caplog.clear()
         faults.arm(step, kind)
         with heeding(faults):

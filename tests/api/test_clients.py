@@ -37,7 +37,7 @@ class Socket:
         found = []
         for _ in range(count):
             client = Client(user, lambda: None)
-            client.close = lambda client=client: self.closed.append(client)  # type: ignore[misc]
+            client.close = lambda client=client: self.closed.append(client)
             client.idle_since = float(len(self.clients)) if idle else None
             if self.clients.enter(client):
                 found.append(client)

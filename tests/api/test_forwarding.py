@@ -34,7 +34,7 @@ from tests.lab import eventually
 @pytest.fixture
 def long_api(api: Api) -> Api:
     """An API with three more routes that only the leader answers."""
-    api.closed = trio.Event()  # type: ignore[attr-defined]
+    api.closed = trio.Event()
 
     async def large(call: Call) -> Answer:
         return Response(200, b"x" * (WHOLE_BYTES_MAX + 1), (("X-Mark", "kept"),))
@@ -45,7 +45,7 @@ def long_api(api: Api) -> Api:
                 await send(b"one")
                 await trio.sleep_forever()
             finally:
-                api.closed.set()  # type: ignore[attr-defined]
+                api.closed.set()
 
         return Streamed(200, produce)
 
@@ -145,7 +145,7 @@ async def test_client_that_goes_away_ends_the_leaders_stream(long_api: Api) -> N
     assert await upstream.receive() == b"one"
     await upstream.aclose()
     with trio.fail_after(60):
-        await long_api.closed.wait()  # type: ignore[attr-defined]
+        await long_api.closed.wait()
 
 
 async def test_leader_that_goes_away_breaks_the_stream_off(long_api: Api) -> None:

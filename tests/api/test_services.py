@@ -241,7 +241,7 @@ async def test_tasks_are_filtered_by_service_node_state_and_version(api: Api) ->
     assert await slots('{"service":["web"],"node":["h3"]}') == [3]
     assert await slots('{"name":["web.2"]}') == [2]
     assert await slots('{"label":["of=all"]}') == [1, 2, 3]
-    service = api.fake.cluster.state.services[id_]  # type: ignore[index]
+    service = api.fake.cluster.state.services[id_]
     task = dataclasses.replace(service.spec.task, force_update=1)
     spec = dataclasses.replace(service.spec, task=task)
     await api.fake.cluster.update_service(service.id, spec, version=service.version)

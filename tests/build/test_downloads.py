@@ -259,7 +259,7 @@ def gate(tmp_path: Path, nested: str, monkeypatch: pytest.MonkeyPatch) -> Iterat
             self.send_header("Content-Length", "0")
             self.end_headers()
 
-    with running_server(partial(Handler, directory=str(tmp_path / "site"))) as port:  # type: ignore[arg-type]
+    with running_server(partial(Handler, directory=str(tmp_path / "site"))) as port:
         monkeypatch.setenv("HTTP_PROXY", f"http://max:gate@127.0.0.1:{port}")
         yield shown
 

@@ -286,7 +286,7 @@ def test_a_later_stage_is_never_taken_for_an_image(line: str) -> None:
         plan(text, "app")
     assert plan(text, "tools").target.name == "tools"  # a stage that is not built does not count
     given = {"target": "app", "arguments": {}, "platform": HERE, "contexts": ["tools"]}
-    assert make_plan(read_dockerfile(text.encode()), **given)  # type: ignore[arg-type]
+    assert make_plan(read_dockerfile(text.encode()), **given)
     made = plan("FROM a AS app\nFROM b AS tools\n", "app")
     with pytest.raises(DockerfileError, match="defined before"):
         evaluate(made, made.target, ImageConfig("amd64", on_build=(line,)))

@@ -49,7 +49,7 @@ class Yard:
         async def context() -> AsyncIterator[bytes]:
             yield archive({"Dockerfile": dockerfile, **(files or {})}, mode)
 
-        request = BuildRequest(network="none", **more)  # type: ignore[arg-type]
+        request = BuildRequest(network="none", **more)
         with trio.fail_after(60):
             return await self.builder.build(request, context(), tell)
 

@@ -313,7 +313,7 @@ def files() -> None:
     chunks, stat = box.get_archive("/tmp/a")
     assert (stat["name"], stat["size"]) == ("a", 3)
     with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
-        assert tar.extractfile("a").read() == b"abc"  # type: ignore[union-attr]
+        assert tar.extractfile("a").read() == b"abc"
     assert {"Path": "/tmp/a", "Kind": 1} in box.diff()
     assert status_of(lambda: box.get_archive("/nosuch")) == 404
     assert len(b"".join(box.export())) > 1000

@@ -44,7 +44,7 @@ from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
 
 
 def node(name: str, **fields: object) -> Node:
-    return dataclasses.replace(Node(id=NodeId(name), spec=NodeSpec(role=Role.WORKER)), **fields)  # type: ignore[arg-type]
+    return dataclasses.replace(Node(id=NodeId(name), spec=NodeSpec(role=Role.WORKER)), **fields)
 
 
 def perform(state: ClusterState, change: Change, term: int = 1) -> tuple[ClusterState, Verdict]:

@@ -65,7 +65,7 @@ def pinner_of(
         world.edit_node(f"n{number}", role=role)
     leadership = lead(world)
     store = ImageStore(folder)
-    store.tags = FakeTags(said)  # type: ignore[assignment]
+    store.tags = FakeTags(said)
     return ImagePinner(store, lambda: leadership), leadership
 
 
@@ -140,7 +140,7 @@ async def test_what_a_service_runs_is_not_replaced_by_what_a_manager_got_before(
     world.update(web, with_task(spec, force_update=1))  # which says nothing of the image
     leadership = lead(world)
     store = ImageStore(tmp_path)
-    store.tags = FakeTags(RegistryUnavailable("away"))  # type: ignore[assignment]
+    store.tags = FakeTags(RegistryUnavailable("away"))
     pinner = ImagePinner(store, lambda: leadership)
     leadership.observations.hold_images(NodeId("n2"), [HeldImage(NEW)])
     chosen = world.state.services[web].image_at
@@ -167,7 +167,7 @@ async def test_a_registry_is_not_asked_where_nobody_wants_to_know(tmp_path: Path
     hold(leadership, "n1", NEW, 5.0)
     pinned = await pinner.choose(NAME, "", ask_registry=False)
     assert (pinned.image, pinned.warning) == (f"{NAME}@{NEW}", "")
-    assert pinner._store.tags.asked == 0  # type: ignore[attr-defined]
+    assert pinner._store.tags.asked == 0
     other = NAME.replace("web", "shop")
     assert (await pinner.choose(other, "", ask_registry=False)).image == f"{other}@{PUSHED}"
 

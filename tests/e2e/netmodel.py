@@ -283,7 +283,7 @@ class World:
         """The update that makes *changes*; without any, one that replaces the tasks."""
         self._updated.add(name)
         old = self._before[name] = self.services[name]
-        new = self.services[name] = replace(old, **changes)  # type: ignore[arg-type]
+        new = self.services[name] = replace(old, **changes)
         flags = [f"--network-rm={one}" for one in old.networks if one not in new.networks]
         added = (one for one in new.networks.items() if one[0] not in old.networks)
         flags += [f"--network-add={_attachment(*one)}" for one in added]

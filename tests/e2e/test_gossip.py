@@ -93,7 +93,7 @@ async def test_a_copied_disk_is_reported_though_both_claim_one_address() -> None
 async def _wait_alive(s: Swarm, count: int, *, hosts: list[Host] | None = None) -> None:
     for host in hosts or s.hosts:
         await eventually(
-            lambda host=host: _members(host),  # type: ignore[misc]
+            lambda host=host: _members(host),
             until=lambda found: sum(m["State"] == "alive" for m in found) == count,
         )
 

@@ -38,7 +38,7 @@ def base() -> dict[str, object]:
     completed_document: dict[str, object] = completed(document, read_service_spec)
     # Ten thousand tasks are one too many for a test, and a runtime is a program of the host.
     del completed_document["Mode"]
-    del completed_document["Swarmlet"]["Runtime"]  # type: ignore[attr-defined]
+    del completed_document["Swarmlet"]["Runtime"]
     return completed_document
 
 

@@ -239,7 +239,7 @@ async def test_a_manager_whose_log_is_gone_says_so_and_begins_anew() -> None:
         # And every manager shows it, to both clients.
         for host, client in ((h1, "swarmlet"), (h2, "swarmlet"), (h2, "docker")):
             await eventually(
-                lambda host=host, client=client: host.run(client, "node", "ls"),  # type: ignore[misc]
+                lambda host=host, client=client: host.run(client, "node", "ls"),
                 until=lambda done: (
                     managers_in(done.stdout) == ["Leader", "Reachable", "Unreachable"]
                 ),

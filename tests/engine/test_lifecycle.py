@@ -64,7 +64,7 @@ def booted(policy: RestartPolicy, **changes: bool | int) -> Follows:
         "stopped": False,
         "auto_remove": False,
     }
-    return after_boot(policy, **(facts | changes))  # type: ignore[arg-type]
+    return after_boot(policy, **(facts | changes))
 
 
 @pytest.mark.parametrize(

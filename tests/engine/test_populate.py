@@ -34,7 +34,7 @@ def fill(image: Path, data: Path, *, cut_at: str = "") -> None:
 
     def look(_: object, work: object) -> None:
         root = os.open(image, rootfs.PATH_DIRECTORY)
-        work(root)  # type: ignore[operator]
+        work(root)
         os.close(root)
 
     def cut(act: object) -> object:
@@ -43,7 +43,7 @@ def fill(image: Path, data: Path, *, cut_at: str = "") -> None:
             calls += 1
             if calls == 2:
                 os._exit(POWER_CUT)
-            return act(*arguments)  # type: ignore[operator]
+            return act(*arguments)
 
         return call
 

@@ -144,7 +144,7 @@ def test_node_of_a_retired_root_may_renew_and_nothing_else() -> None:
             now=NOW,
             floor=0.0,
             known=KNOWN,
-            trust=trust,  # type: ignore[arg-type]
+            trust=trust,
             cluster=CLUSTER.id,
         ).rights
 

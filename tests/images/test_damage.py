@@ -142,7 +142,7 @@ async def test_layers_being_unpacked_are_not_collected(store: ImageStore) -> Non
         trio.from_thread.run(store.collect, ())
         return layer
 
-    store._layers.unpack = collect_behind  # type: ignore[method-assign]
+    store._layers.unpack = collect_behind
     lowers = await store.unpack(image.digest)
     assert [os.listdir(lower) for lower in lowers] == [["c"], ["b"], ["a"]]
 

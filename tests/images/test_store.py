@@ -51,7 +51,7 @@ ROOTFS = tar_of(directory("etc/"), ("etc/motd", b"welcome\n"), symlink("bin", "u
 
 
 async def open_store(root: Path, **options: object) -> ImageStore:
-    store = ImageStore(root, platform=AMD64, **options)  # type: ignore[arg-type]
+    store = ImageStore(root, platform=AMD64, **options)
     await store.open()
     return store
 
@@ -86,7 +86,7 @@ async def test_imported_root_file_system_is_an_image(store: ImageStore) -> None:
 @pytest.mark.parametrize("compress", [bytes, gzip.compress, lzma.compress, bz2.compress])
 async def test_import_from_a_file(store: ImageStore, tmp_path: Path, compress: object) -> None:
     file = tmp_path / "rootfs.tar"
-    file.write_bytes(compress(ROOTFS))  # type: ignore[operator]
+    file.write_bytes(compress(ROOTFS))
     image = await store.import_rootfs(file, reference="web")
     assert store.config(image.digest).diff_ids == (digest_of(ROOTFS),)
     (lower,) = await store.unpack(image.digest)
@@ -144,7 +144,7 @@ async def test_load_of_both_layouts(store: ImageStore) -> None:
 @pytest.mark.parametrize("compress", [lzma.compress, bz2.compress])
 async def test_load_of_a_compressed_archive(store: ImageStore, compress: object) -> None:
     image = make_image(tar_of(("a", b"1")))
-    packed = compress(oci_archive(image, "x:1"))  # type: ignore[operator]
+    packed = compress(oci_archive(image, "x:1"))
     assert await store.load(stream(packed)) == ("x:1",)
 
 

@@ -109,7 +109,7 @@ def die_before_the_answer(wish: Path) -> None:
         heed()
         return done
 
-    Writer.write = write_and_die  # type: ignore[method-assign, assignment]
+    Writer.write = write_and_die
 
 
 def run_daemon(words: list[str], *, prepare: Callable[[], None]) -> None:
@@ -121,7 +121,7 @@ def run_daemon(words: list[str], *, prepare: Callable[[], None]) -> None:
         runpy.run_module("swarmlet.daemon", run_name="__main__", alter_sys=True)
         sys.exit()
 
-    os.execv = become  # type: ignore[assignment]
+    os.execv = become
     sys.argv = ["swarmlet", *words]
     runpy.run_module("swarmlet.cli.main", run_name="__main__")
 

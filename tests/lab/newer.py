@@ -14,5 +14,5 @@ sys.path.append(str(Path(__file__).parents[2]))
 from tests.lab.dying import run_daemon
 
 if __name__ == "__main__":
-    state.SCHEMA += 1  # type: ignore[misc]
+    state.SCHEMA += 1
     run_daemon(sys.argv[1:], prepare=lambda: None)

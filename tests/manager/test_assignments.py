@@ -221,7 +221,7 @@ def test_a_node_hears_of_few_that_have_its_image_and_of_none_once_it_has_it_too(
     for count in range(1, len(others) + 1):
         plan = Assignments(world.view, {DIGEST: frozenset(others[:count])}).of(node)
         seen.append(plan.own[ItemKey(Kind.IMAGE, DIGEST)])
-    view = unpack_untrusted(ImageView, seen[-1])  # type: ignore[arg-type]
+    view = unpack_untrusted(ImageView, seen[-1])
     assert len(view.nodes) == SOURCES_MAX
     assert len(set(seen)) <= SOURCES_MAX, "each change goes to the node's disk"
     plan = Assignments(world.view, {DIGEST: frozenset([*others, node])}).of(node)

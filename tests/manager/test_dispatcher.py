@@ -103,7 +103,7 @@ async def session(
 
 
 def hello(*reports: Report, **facts: object) -> Hello:
-    own = NodeFacts(hostname="n1", **facts)  # type: ignore[arg-type]
+    own = NodeFacts(hostname="n1", **facts)
     return Hello(protocol_min=1, protocol_max=1, facts=own, reports=reports)
 
 

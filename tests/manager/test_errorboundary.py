@@ -63,7 +63,7 @@ async def looks(leadership: Leadership, until: Callable[[], bool]) -> None:
 def make_world() -> World:
     world = World(2)
     for name in ("bad", "good"):
-        world.write(Service(id=name, spec=service_spec(name, replicas=2)))  # type: ignore[arg-type]
+        world.write(Service(id=name, spec=service_spec(name, replicas=2)))
     return world
 
 
@@ -122,7 +122,7 @@ async def test_what_failed_can_be_removed_and_is_forgotten(
     view = leadership.view
     assert list(view.failures) == [(Table.SERVICE, "bad")]
     draft = Draft(view.state)
-    changes.delete_service(draft, view.state.services["bad"], view.now)  # type: ignore[index]
+    changes.delete_service(draft, view.state.services["bad"], view.now)
     await leadership.commit(draft)
     await looks(leadership, lambda: not leadership.view.failures)
 

@@ -74,7 +74,7 @@ def test_a_flag_that_an_older_release_stored_stays_without_effect(flag: str) -> 
 def test_networks_share_a_lan_if_their_ranges_are_apart() -> None:
     world = world_of(SCHEMA, level=SCHEMA)
     for last in (53, 54):
-        part = replace(LAN, name=f"at{last}", ip_range=f"192.168.1.{last}/32", **IPV6)  # type: ignore[arg-type]
+        part = replace(LAN, name=f"at{last}", ip_range=f"192.168.1.{last}/32", **IPV6)
         assert create_network(part, world).spec.gateway_ipv6 == "fd00:1::1"
     for ip_range in ("192.168.1.48/29", ""):
         with pytest.raises(SpecError, match="networks on one LAN need an --ip-range each"):

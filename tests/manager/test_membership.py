@@ -30,13 +30,13 @@ def manager(server: int, **fields: object) -> Node:
         facts=NodeFacts(raft_server=server),
         role=Role.MANAGER,
     )
-    return dataclasses.replace(node, **fields)  # type: ignore[arg-type]
+    return dataclasses.replace(node, **fields)
 
 
 def decide(
     nodes: list[Node],
     voters: set[int],
-    learners: set[int] = frozenset(),  # type: ignore[assignment]
+    learners: set[int] = frozenset(),
 ) -> MembershipChange | None:
     return next_change({n.id: n for n in nodes}, voters, learners, own_server=OWN)
 

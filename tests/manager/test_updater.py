@@ -32,7 +32,7 @@ from tests.manager.world import World, on_network, service_spec, with_task
 
 
 def rolling(**config: object) -> UpdateConfig:
-    return UpdateConfig(monitor=2.0, **config)  # type: ignore[arg-type]
+    return UpdateConfig(monitor=2.0, **config)
 
 
 def test_a_rolling_update_never_misses_more_than_its_parallelism() -> None:

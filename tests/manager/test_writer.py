@@ -66,7 +66,7 @@ async def test_a_try_that_seemed_lost_and_comes_late_changes_nothing() -> None:
     late: list[bytes] = []
 
     class SlowLog(LogOfOne):
-        async def propose(self, command: bytes, **options: float) -> Committed | Dropped | Unknown:  # type: ignore[override]
+        async def propose(self, command: bytes, **options: float) -> Committed | Dropped | Unknown:
             await trio.lowlevel.checkpoint()
             if not late:
                 late.append(command)
@@ -120,7 +120,7 @@ async def test_nothing_is_given_out_twice_while_the_log_stalls(
     entries: list[bytes] = []
 
     class StalledLog(LogOfOne):
-        async def propose(self, command: bytes, **options: float) -> Committed | Dropped | Unknown:  # type: ignore[override]
+        async def propose(self, command: bytes, **options: float) -> Committed | Dropped | Unknown:
             if is_stalled:
                 entries.append(command)
                 await trio.sleep(options["timeout"])

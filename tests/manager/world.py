@@ -63,7 +63,7 @@ def service_spec(name: str = "web", replicas: int = 3, image: str = "busybox:1")
 
 
 def with_task(spec: ServiceSpec, **fields: object) -> ServiceSpec:
-    return dataclasses.replace(spec, task=dataclasses.replace(spec.task, **fields))  # type: ignore[arg-type]
+    return dataclasses.replace(spec, task=dataclasses.replace(spec.task, **fields))
 
 
 def on_network(spec: ServiceSpec, network: Network) -> ServiceSpec:
@@ -183,7 +183,7 @@ class World:
         assert self.commit(draft.change())
 
     def edit_node(self, name: str, **fields: object) -> None:
-        self.write(dataclasses.replace(self.state.nodes[NodeId(name)], **fields))  # type: ignore[arg-type]
+        self.write(dataclasses.replace(self.state.nodes[NodeId(name)], **fields))
 
     def drain(self, name: str, availability: Availability = Availability.DRAIN) -> None:
         spec = self.state.nodes[NodeId(name)].spec
@@ -318,7 +318,7 @@ class World:
             self.observe(task.id, TaskState.RUNNING, exit_code=1, error=error, attempt=attempt)
 
     def observe(self, task: TaskId, state: TaskState, **fields: object) -> None:
-        seen = Observation(state=state, at=self.now, **fields)  # type: ignore[arg-type]
+        seen = Observation(state=state, at=self.now, **fields)
         node = self.state.tasks[task].node
         self.told.report(node, [Report(task, seen)], complete=False, now=self.now)
 

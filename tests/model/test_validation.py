@@ -112,7 +112,7 @@ LINES = ("a\nnameserver 192.0.2.66", "a\r", "a\0")
 @pytest.mark.parametrize("text", LINES)
 def test_no_name_of_a_service_begins_another_line_of_its_files(field: str, text: str) -> None:
     value = text if field == "hostname" else (text,)
-    container = dataclasses.replace(TASK.container, **{field: value})  # type: ignore[arg-type]
+    container = dataclasses.replace(TASK.container, **{field: value})
     with pytest.raises(SpecError):
         check_service(ServiceSpec(name="web", task=dataclasses.replace(TASK, container=container)))
 

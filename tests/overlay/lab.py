@@ -297,7 +297,7 @@ def topology_of(lab: Lab, host: Host, tasks: list[Task], **more: object) -> Topo
         endpoints=tuple(endpoints),
         sandboxes=tuple(sandboxes),
         ingress=Ingress(network=INGRESS.id, gateways=tuple(map(ingress_gateway, lab.hosts))),
-        **more,  # type: ignore[arg-type]
+        **more,
     )
 
 

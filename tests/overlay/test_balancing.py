@@ -77,7 +77,7 @@ def published(**fields: object) -> PublishedPort:
         "target_port": 80,
         "backends": behind,
     }
-    return PublishedPort(**{**defaults, **fields})  # type: ignore[arg-type]
+    return PublishedPort(**{**defaults, **fields})
 
 
 def rules(topology: Topology) -> dict[str, tuple[str, ...]]:

@@ -158,7 +158,7 @@ async def test_a_port_may_be_published_on_some_addresses_only(cluster: Lab) -> N
             port=number,
             target_port=80,
             backends=behind,
-            **restriction,  # type: ignore[arg-type]
+            **restriction,
         )
 
     ports = (

@@ -99,7 +99,7 @@ def apply(state: State, operation: Operation) -> tuple[Value, State]:
     match operation.kind:
         case "put":
             assert not isinstance(argument, bool)
-            return None, argument  # type: ignore[return-value]
+            return None, argument
         case "cas":
             assert isinstance(argument, tuple)
             expected, value = argument

@@ -291,7 +291,7 @@ class Script:
     def _propose(self, arguments: list[str]) -> None:
         for command in arguments[1:]:
             try:
-                self._on(arguments[0], lambda r, c=command: r.propose(c.encode()))  # type: ignore[misc]
+                self._on(arguments[0], lambda r, c=command: r.propose(c.encode()))
             except ProposalDropped as dropped:
                 self.say(f"{command} was dropped: {dropped.reason}")
 

@@ -108,7 +108,7 @@ async def test_nothing_is_written_and_little_sent_while_nothing_changes(
                 asked.append(index)
                 take(index)
 
-            member.replica._applier.take_digest = count  # type: ignore[method-assign]
+            member.replica._applier.take_digest = count
         written = [member.disk.bytes_written for member in c.members]
         await trio.sleep(600)
         assert [member.disk.bytes_written for member in c.members] == written

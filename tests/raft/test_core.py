@@ -297,12 +297,12 @@ def test_a_write_of_an_earlier_term_shows_nothing() -> None:
     for ready in (first, second, third):
         assert ready.stored
     storage.append(first.entries)
-    raft.stored(first.stored)  # type: ignore[arg-type]
+    raft.stored(first.stored)
     assert raft.log.unstable == [Entry(2, 1), Entry(3, 1)]
     storage.append(second.entries)
-    raft.stored(second.stored)  # type: ignore[arg-type]
+    raft.stored(second.stored)
     storage.append(third.entries)
-    raft.stored(third.stored)  # type: ignore[arg-type]
+    raft.stored(third.stored)
     assert raft.log.unstable == []
     assert list(storage.entries(2, 4)) == [Entry(2, 1), Entry(3, 1)]
 

@@ -73,5 +73,5 @@ def main(run_dir: str, prepare: Callable[[str], None] = die_when_armed) -> int:
         prepare(run_dir)
         run(self)
 
-    zygote.Zygote.run = prepare_and_run  # type: ignore[method-assign]
+    zygote.Zygote.run = prepare_and_run
     return zygote.main(run_dir)

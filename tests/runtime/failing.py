@@ -48,7 +48,7 @@ def fail_when_armed(run_dir: str) -> None:
         sys.setprofile(heed)  # again: what it raises ends it
         turn(self)
 
-    Zygote._turn = heed_and_turn  # type: ignore[method-assign]
+    Zygote._turn = heed_and_turn
 
 
 def main(run_dir: str) -> int:

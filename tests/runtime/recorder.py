@@ -146,12 +146,12 @@ def perform(made: Plan, recorder: Recorder) -> child.Child:
     channel = SimpleNamespace()
     has_pipe = any(isinstance(step, OpenStdio) and not step.stdin for step in made.birth)
     given = [Answers.open(recorder, "input")] if has_pipe else []
-    process = child.Child(recorder, channel, streams=given, trees=trees)  # type: ignore[arg-type]
+    process = child.Child(recorder, channel, streams=given, trees=trees)
 
     def report(step: int, code: int, text: str, path: str) -> None:
         raise Reports(step, code, text, path)
 
-    process.report = report  # type: ignore[method-assign]
+    process.report = report
     wired = marshal.loads(marshal.dumps([wire(made.birth), wire(made.launch)], 4))
     process.perform(wired[0])
     process.perform(wired[1])

@@ -386,7 +386,7 @@ async def test_zygote_killed_at_every_step_of_the_child(
                 nursery.start_soon(expect_lost, supervisor, lab, users)
                 await wait_for(lambda: is_held(supervisor))
                 kill_zygote(zygote)
-            await wait_for(lambda old=zygote: supervisor.table.zygote_pid != old)  # type: ignore[misc]
+            await wait_for(lambda old=zygote: supervisor.table.zygote_pid != old)
             lab.zygotes.add(supervisor.table.zygote_pid)
             with trio.fail_after(60):
                 await supervisor.remove("c", force=True)

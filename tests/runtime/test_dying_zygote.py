@@ -91,7 +91,7 @@ async def test_what_was_answered_holds(
             with suppress(FileNotFoundError):
                 armed.unlink()
                 continue  # it got by with fewer calls this time
-            await wait_for(lambda old=zygote: supervisor.table.zygote_pid != old)  # type: ignore[misc]
+            await wait_for(lambda old=zygote: supervisor.table.zygote_pid != old)
             lab.zygotes.add(supervisor.table.zygote_pid)
             await answers_hold(supervisor, done)
             await supervisor.remove("c", force=True)

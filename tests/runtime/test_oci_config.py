@@ -386,8 +386,8 @@ def test_a_bundle_is_born_on_the_recording_kernel(host: Any) -> None:
     process = BundleChild(
         recorder, SimpleNamespace(), trees=trees, listener=-1, kept_above=3, streams=[0, 1, 2]
     )
-    process.synchronize = lambda: None  # type: ignore[method-assign]
-    process.report = lambda *failure: pytest.fail(str(failure))  # type: ignore[method-assign]
+    process.synchronize = lambda: None
+    process.report = lambda *failure: pytest.fail(str(failure))
     process.perform(common.wire(made.birth))
     process.perform(common.wire(made.launch))
     names = recorder.names()

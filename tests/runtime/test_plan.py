@@ -266,7 +266,7 @@ def test_removal_needs_no_spec_begins_with_the_state_and_ends_with_its_folder() 
 
 def resolve(user: str, passwd: bytes, group: bytes = b"", groups: tuple[str, ...] = ()) -> Any:
     recorder = Recorder({"/etc/passwd": passwd, "/etc/group": group})
-    process = child.Child(recorder, SimpleNamespace())  # type: ignore[arg-type]
+    process = child.Child(recorder, SimpleNamespace())
     process.resolve_user(user, "", list(groups))
     return process.uid, process.gid, process.groups, process.home
 
@@ -302,13 +302,13 @@ def test_a_failed_step_is_reported_with_its_index() -> None:
     def refuse(*_: Any) -> None:
         raise OSError(2, "no such", "/somewhere")
 
-    Answers.unshare = refuse  # type: ignore[attr-defined]
+    Answers.unshare = refuse
     try:
         made = make(spec_of())
         with pytest.raises(Reports) as caught:
             perform(made, recorder)
     finally:
-        del Answers.unshare  # type: ignore[attr-defined]
+        del Answers.unshare
     index, code, text, path = caught.value.args
     assert isinstance(made.birth[index], steps.Unshare)
     assert (code, text, path) == (2, "no such", "/somewhere")

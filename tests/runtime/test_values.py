@@ -29,7 +29,7 @@ def test_values_are_equal_by_their_fields_and_frozen() -> None:
     assert repr(Point(1)) == "Point(x=1, y=2)"
     assert Box(corner=Point(1)).labels is not Box(corner=Point(1)).labels
     with pytest.raises(AttributeError, match="frozen"):
-        Point(1).x = 3  # type: ignore[misc]
+        Point(1).x = 3
     with pytest.raises(AttributeError, match="frozen"):
         del Point(1).x
     match Point(3, 4):
@@ -39,11 +39,11 @@ def test_values_are_equal_by_their_fields_and_frozen() -> None:
 
 def test_fields_that_are_wrong_are_named() -> None:
     for call, said in (
-        (lambda: Point(), "x is missing"),  # type: ignore[call-arg]
-        (lambda: Point(1, z=2), "no z"),  # type: ignore[call-arg]
-        (lambda: Point(1, 2, 3), "2 values at most"),  # type: ignore[call-arg]
-        (lambda: Point(1, x=2), "x is given twice"),  # type: ignore[misc]
-        (lambda: Box(Point(1)), "positional"),  # type: ignore[call-arg]
+        (lambda: Point(), "x is missing"),
+        (lambda: Point(1, z=2), "no z"),
+        (lambda: Point(1, 2, 3), "2 values at most"),
+        (lambda: Point(1, x=2), "x is given twice"),
+        (lambda: Box(Point(1)), "positional"),
     ):
         with pytest.raises(TypeError, match=said):
             call()

@@ -65,7 +65,7 @@ async def _look_at_service(leader: Leader, id_: str) -> str:
     status, shown = await leader.ask("GET", f"/services/{id_}")
     if status != 200:
         return f"inspect answers {status}: {shown}"
-    kept = leader.leadership.store.state.services[id_].spec  # type: ignore[index]
+    kept = leader.leadership.store.state.services[id_].spec
     meant = replace(kept, as_written={})
     if read_service_spec(shown["Spec"]) != meant:
         return "inspect shows another spec than the one that is kept"

@@ -97,6 +97,6 @@ def test_a_full_disk_ends_the_snapshot_and_not_the_volume() -> None:
 
     copy, side = opened(complete()), MemoryFile()
     snapshot = Snapshot(copy, side)
-    side.write = refuse  # type: ignore[method-assign,assignment]
+    side.write = refuse
     copy.write(0, b"new")
     assert (copy.read(0, 3), snapshot.is_valid) == (b"new", False)

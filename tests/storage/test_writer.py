@@ -60,7 +60,7 @@ def test_with_manual_failover_the_writer_goes_on_alone() -> None:
     world.commit(manual_failover=True)
     writer.hear()
     replica.kill()
-    world.check = lambda: None  # type: ignore[method-assign]  # Raft's set promises nothing now
+    world.check = lambda: None  # Raft's set promises nothing now
     world.put(writer, 0)
     world.run_calmly(SILENT_TICKS_MAX, has_quorum=False)
     assert world.flush_count == 1
@@ -122,7 +122,7 @@ def test_after_a_forced_promotion_the_other_copy_gives_up_its_newer_data() -> No
     stale.kill()
     world.run_calmly(20)
     world.put(first, 0)
-    world.check = lambda: None  # type: ignore[method-assign]  # the operator accepts the loss
+    world.check = lambda: None  # the operator accepts the loss
     world.commit(epoch=2, writer="b", in_sync=("b",))
     stale.start()
     old = contents(stale)
@@ -160,7 +160,7 @@ def test_a_sector_that_cannot_be_read_is_repaired_without_waiting_for_the_next_s
         return read(offset, length)
 
     damage(writer, 0)
-    file.read = read_unless_bad  # type: ignore[method-assign]
+    file.read = read_unless_bad
     assert writer.writer
     with pytest.raises(OSError, match="a bad sector"):
         writer.writer.read(0, SIZE)

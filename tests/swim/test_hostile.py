@@ -212,7 +212,7 @@ async def serve_untrusted(agent: Agent, *messages: object) -> None:
                 if isinstance(message, bytes):
                     await ours.outgoing.send(message)
                 else:
-                    await ours.send(message)  # type: ignore[arg-type]
+                    await ours.send(message)
         except trio.BrokenResourceError:
             pass  # it hung up first
         await ours.aclose()

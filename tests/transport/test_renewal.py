@@ -217,7 +217,7 @@ async def test_a_clock_that_is_ahead_costs_one_renewal_and_not_one_after_the_oth
         return True
 
     machine.wall = NOW + 89 * DAY
-    machine.renewer.renew_once = renew_once  # type: ignore[method-assign]
+    machine.renewer.renew_once = renew_once
     with trio.move_on_after(90 * DAY):
         await machine.renewer.run()
     assert renewals == 4
@@ -295,13 +295,13 @@ async def test_certificate_that_a_manager_does_not_know_yet_is_not_used(
         registry.cluster.nodes[certificate.node] = known
         return issued
 
-    registry.renew = forgetful  # type: ignore[method-assign]
+    registry.renew = forgetful
     async with serving(manager, door(registry)) as address:
         machine.managers = [ManagerAddress(address)]
         assert not await machine.renewer.renew_once()
         assert machine.current is first
         assert "not admitted yet" in machine.renewer.status().last_failure
-        registry.renew = renew  # type: ignore[method-assign]
+        registry.renew = renew
         assert await machine.renewer.renew_once()
     assert machine.renewer.status().failures == 0
 
@@ -422,7 +422,7 @@ async def test_a_leader_that_came_while_the_node_was_off_is_found(
         serving(manager_of(cluster), door(follower)) as known,
     ):
         refusal = EnrolmentUnavailable("does not lead", managers=(known, leader))
-        follower.renew = AsyncMock(side_effect=refusal)  # type: ignore[method-assign]
+        follower.renew = AsyncMock(side_effect=refusal)
         machine.managers = [ManagerAddress(known)]
         if replaces:
             machine.managers.append(ManagerAddress(leader, "the one before"))

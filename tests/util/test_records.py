@@ -114,7 +114,7 @@ def test_it_can_be_sent_to_another_process() -> None:
 def test_the_records_of_the_source_are_frozen_under_test() -> None:
     limits = Limits()
     with pytest.raises(dataclasses.FrozenInstanceError):
-        limits.entries_max = 1  # type: ignore[misc]
+        limits.entries_max = 1
     with pytest.raises(dataclasses.FrozenInstanceError):
         del limits.entries_max
 

@@ -50,7 +50,7 @@ class Gateway(Pretended):
         super().__init__()
         self.listening = {"old"}
         self.calls = Calls(Mock(), cast(Daemon, self), seconds)
-        self.calls.feed.backend = lambda task, port: Port(self, task.id)  # type: ignore[method-assign]
+        self.calls.feed.backend = lambda task, port: Port(self, task.id)
         self.tell_ready()
 
     def tell_ready(self, *ready: str) -> None:
