@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 
 #: What the installer has added to a package's metadata.
 INSTALLERS = frozenset({"RECORD", "INSTALLER", "REQUESTED", "direct_url.json"})
+#: Only what is built from them is installed. Their node_modules is far larger than swarmlet.
+DASHBOARD_SOURCES = "swarmlet/addons/dashboard/web"
 
 
 def collect_wheels(folder: Path) -> list[Path]:
@@ -92,9 +94,12 @@ def _files_of(package: Distribution) -> Iterator[tuple[str, Path]]:
         return
     source = Path(origin["url"].removeprefix("file://"))  # a directory that somebody works in
     for top in (package.read_text("top_level.txt") or "").split():
-        for place in sorted((source / top).rglob("*")):
-            if place.is_file() and "__pycache__" not in place.parts:
-                yield place.relative_to(source).as_posix(), place
+        for directory, below, names in (source / top).walk():
+            inner = directory.relative_to(source).as_posix()
+            if inner == DASHBOARD_SOURCES or directory.name == "__pycache__":
+                below.clear()
+            else:
+                yield from ((f"{inner}/{name}", directory / name) for name in names)
 
 
 #: Where the packages are in the file.

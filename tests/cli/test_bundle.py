@@ -24,3 +24,6 @@ def test_packed_packages_install_without_an_index(tmp_path: Path) -> None:
         check=True,
     )
     assert shown.stdout.startswith(str(place))
+    dashboard = place / "swarmlet/addons/dashboard"
+    assert (dashboard / "static").is_dir()
+    assert not (dashboard / "web").exists(), "its sources and their node_modules"

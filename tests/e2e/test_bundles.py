@@ -31,7 +31,8 @@ async def test_bundle_of_a_service_starts_it_at_another_site() -> None:
         # Made on a node that has not got the image yet.
         site = f"{lab.folder}/site.tar"
         made = ("swarmlet", "image", "bundle", "create", "shop", "-o", site, "--with-swarmlet")
-        assert (await h2.run(*made)).stdout.startswith("localhost/shop:2@sha256:")
+        created = await h2.run(*made, within=180)  # it compresses all libraries
+        assert created.stdout.startswith("localhost/shop:2@sha256:")
         with tarfile.open(site) as tar:
             wheels = [Path(name).name for name in tar.getnames() if name.endswith(".whl")]
         assert {"swarmlet", "trio"} <= {name.partition("-")[0] for name in wheels}
