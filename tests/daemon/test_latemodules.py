@@ -32,7 +32,7 @@ print(*late)
 @pytest.mark.parametrize("is_compiled", [True, False])
 def test_late_modules_are_there_when_the_files_are_gone(is_compiled: bool, tmp_path: Path) -> None:
     # What is compiled already comes along, but not what another process is just writing.
-    ignore = shutil.ignore_patterns("*.pyc.*" if is_compiled else "__pycache__")
+    ignore = shutil.ignore_patterns("node_modules", "*.pyc.*" if is_compiled else "__pycache__")
     for package in ("swarmlet", "raft", "overlay"):
         shutil.copytree(ROOT / package, tmp_path / package, ignore=ignore)
     if is_compiled:
