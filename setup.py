@@ -16,7 +16,7 @@ import subprocess
 from pathlib import Path
 
 #: The last release, and the digest() of its sources. docs/development.md says how to make one.
-RELEASE, RELEASE_DIGEST = "1.0.0", "1fc9d3ed3851"
+RELEASE, RELEASE_DIGEST = "1.0.0", "771c4139ce56"
 NEXT_RELEASE = "1.0.1"
 PACKAGES = ("raft", "overlay", "swarmlet")
 #: Read by swarmlet/__init__.py, so that no command has to ask git or the package's metadata.
