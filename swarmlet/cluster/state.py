@@ -57,7 +57,7 @@ CLASSES: dict[Table, type[Any]] = {cls.table: cls for cls in get_args(Object)}
 SNAPSHOT_FORMAT = 1
 #: The version of the records. The first change of a record after a release raises it, so each
 #: release has one (tests/cluster/test_records.py insists).
-SCHEMA: Final = 25
+SCHEMA: Final = 26
 #: Bytes of a change that a user asks for, and of one that the managers need themselves: a record
 #: that a user has filled to the limit must still take its next state, or its removal.
 CHANGE_BYTES_MAX: Final = 512 * 1024

@@ -340,7 +340,7 @@ def abandon(view: View, draft: Draft, service: Service, slot: int | None) -> lis
     A single *slot* is also freed if its task keeps failing on its node. Raises BadRequest.
     """
     state, name = view.state, service.spec.name
-    levels.require(state, levels.SAFE_DEFAULTS, "commands that abandon data")
+    levels.require(state, levels.RELEASE_1_0, "commands that abandon data")
     tasks = [task for task in state.tasks.values() if task.service == service.id]
     copies, freed = _by_replica(view), []
     for binding, waits in bound_replicas(view, Bindings(view), service, tasks):
@@ -394,7 +394,7 @@ def abandon_notices(view: View, freed: Collection[Binding]) -> Iterator[str]:
 def record(view: View, attempt: Attempt, task_index: TaskIndex | None = None) -> Steps[Decisions]:
     """Store what nodes report of their volumes, and forget bindings whose volumes are gone."""
     decisions, state = Decisions(), view.state
-    if not levels.has(state, levels.SAFE_DEFAULTS):
+    if not levels.has(state, levels.RELEASE_1_0):
         return decisions
     decisions.extend(_judge_services(view))
     copies = _by_replica(view)
@@ -483,7 +483,7 @@ def _after_reports(
 def _has_reported_all(view: View, id_: NodeId) -> bool:
     """A node acknowledges an assignment only after it has sent its whole list of replicas."""
     node, reported = view.state.nodes.get(id_), view.replicas.get(id_)
-    if node is None or reported is None or node.facts.schema < levels.SAFE_DEFAULTS:
+    if node is None or reported is None or node.facts.schema < levels.RELEASE_1_0:
         return False
     return id_ in view.acknowledged and len(reported) < REPLICAS_MAX
 

@@ -112,7 +112,7 @@ def next_step(view: View) -> Step:
     nodes that are down count: one that reaches no manager still sends to the keys that it knows.
     """
     state, cluster = view.state, view.state.cluster
-    if cluster is None or not levels.has(state, levels.SAFE_DEFAULTS):
+    if cluster is None or not levels.has(state, levels.RELEASE_1_0):
         return Step()
     digest = tunnel_keys_digest(node.facts.tunnel_keys for node in state.nodes.values())
     if digest in (b"", cluster.tunnel_keys_known):

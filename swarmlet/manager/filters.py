@@ -62,7 +62,7 @@ class Needs:
     """
 
     placement: Placement  # without the most tasks on a node, which depends on what that has
-    has_secret_variables: bool  # which only nodes of levels.SAFE_DEFAULTS fill in
+    has_secret_variables: bool  # which only nodes of levels.RELEASE_1_0 fill in
     devices: tuple[str, ...]  # all that its containers name
     protocols: tuple[str, ...]  # of its ports
     is_encrypted: bool  # one of its networks is
@@ -243,7 +243,7 @@ def why_unfit(view: View, node: Node, needs: Needs) -> str | None:
         (node.facts.architecture, *emulated_by(view, node.id))
     ):
         return f"image not for {node.facts.architecture}"
-    if needs.has_secret_variables and node.facts.schema < levels.SAFE_DEFAULTS:
+    if needs.has_secret_variables and node.facts.schema < levels.RELEASE_1_0:
         return "older release, which does not fill secrets into variables"
     for request in needs.devices:
         if not has(devices_of(view, node.id), request):

@@ -19,7 +19,7 @@ from typing import TypeAlias
 from swarmlet.cluster.session import ClusterView, ImageView, ItemKey, Kind
 from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.filters import VersionId
-from swarmlet.manager.levels import SAFE_DEFAULTS
+from swarmlet.manager.levels import RELEASE_1_0
 from swarmlet.manager.stacks import kept_images
 from swarmlet.manager.view import View
 from swarmlet.model import Availability, Desired, NodeId, NodeState, Table, Task
@@ -95,7 +95,7 @@ def find_tag_holders(
         for node in (state.nodes.values() if tags else ())
         if node.state is NodeState.READY
         and node.may_hold_data
-        and node.facts.schema >= SAFE_DEFAULTS
+        and node.facts.schema >= RELEASE_1_0
     )
     able = {id_ for _, id_ in ring}
     drained = {id_ for id_ in able if state.nodes[id_].spec.availability is Availability.DRAIN}

@@ -33,11 +33,12 @@ from swarmlet.model.objects import SINCE
 from swarmlet.model.replicatedvolumes import asks_for_copies, named_mounts
 from swarmlet.model.secretenv import is_file, placeholders
 
-#: The level of the previous release, the oldest whose nodes work beside ours.
+#: The level of 0.2.0, the oldest release whose nodes work beside ours.
 OLDEST = 24
-#: The level of the release that made the defaults safe. An older leader would move a replica away
-#: from its volumes, and would drop the fields that came with it.
-SAFE_DEFAULTS = 25
+#: The levels of the releases since. An older leader would not follow the rules that came with one,
+#: and would drop its fields.
+RELEASE_1_0 = 25
+RELEASE_1_1 = 26
 
 
 def next_step(view: View) -> Step:
@@ -75,19 +76,19 @@ def require(state: ClusterState, level: int, what: str) -> None:
 def check_service(state: ClusterState, spec: ServiceSpec) -> None:
     """Refuse a service that an older manager could not see to. Raises BadRequest."""
     if spec.offline is OfflinePolicy.MOVE:
-        require(state, SAFE_DEFAULTS, "services with --offline move")
+        require(state, RELEASE_1_0, "services with --offline move")
     if has_secret_variables(spec.task):
-        require(state, SAFE_DEFAULTS, "secrets as variables")
+        require(state, RELEASE_1_0, "secrets as variables")
     if any(asks_for_copies(mount.driver_options) for mount in named_mounts(spec.task)):
-        require(state, SAFE_DEFAULTS, "replicated volumes")
+        require(state, RELEASE_1_0, "replicated volumes")
 
 
 def check_settings(state: ClusterState, spec: ClusterSpec) -> None:
     """Refuse settings that an older manager would not follow. Raises BadRequest."""
     if spec.encrypt_networks:
-        require(state, SAFE_DEFAULTS, "networks that are encrypted by default")
+        require(state, RELEASE_1_0, "networks that are encrypted by default")
     if spec.volume_copies:
-        require(state, SAFE_DEFAULTS, "replicated volumes")
+        require(state, RELEASE_1_0, "replicated volumes")
 
 
 def has_secret_variables(template: TaskTemplate) -> bool:

@@ -154,7 +154,7 @@ def reconcile(
 ) -> Steps[Decisions]:
     """Take the next step for every replicated volume. With none, this costs next to nothing."""
     state, decisions, mounts = view.state, Decisions(), Mounts(view)
-    if not levels.has(state, levels.SAFE_DEFAULTS):
+    if not levels.has(state, levels.RELEASE_1_0):
         return decisions
     task_index = yield from index_of(view, task_index)
     asking = {task.service for task in task_index.waiting.values()}

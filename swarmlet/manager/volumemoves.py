@@ -80,7 +80,7 @@ def is_stopped(state: ClusterState, move: Move) -> bool:
 def check(view: View, move: Move) -> None:
     """Raise BadRequest if the volume cannot be moved now."""
     state, rows = view.state, bindings_of(view.state, move)
-    levels.require(state, levels.SAFE_DEFAULTS, "moves of volumes")
+    levels.require(state, levels.RELEASE_1_0, "moves of volumes")
     source, target = _node(state, move.source), _node(state, move.target)
     if source.id != target.id and (reason := why_away(view, target)):
         raise BadRequest(f"node {name_of(target)} cannot take the volume ({reason})")
@@ -108,7 +108,7 @@ def check(view: View, move: Move) -> None:
 def _node(state: ClusterState, id_: NodeId) -> Node:
     if (node := state.nodes.get(id_)) is None:
         raise BadRequest(f"node {id_} is not in the swarm")
-    if node.facts.schema < levels.SAFE_DEFAULTS:
+    if node.facts.schema < levels.RELEASE_1_0:
         raise BadRequest(f"node {name_of(node)} runs an older release: upgrade it first")
     return node
 

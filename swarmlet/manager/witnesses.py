@@ -19,7 +19,7 @@ def admit(state: ClusterState, node: Node) -> Node:
     """Return the joining *node* as a witness. Raises BadRequest."""
     if node.spec.role is not Role.MANAGER:
         raise BadRequest("a witness needs a manager token: `swarmlet token manager` shows it")
-    levels.require(state, levels.SAFE_DEFAULTS, "witnesses")
+    levels.require(state, levels.RELEASE_1_0, "witnesses")
     drained = dataclasses.replace(node.spec, availability=Availability.DRAIN)
     return dataclasses.replace(node, spec=drained, witness=True)
 
@@ -34,7 +34,7 @@ def updated(state: ClusterState, node: Node, spec: NodeSpec, witness: bool | Non
     if witness and not node.witness:
         if spec.role is not Role.MANAGER:
             raise BadRequest(f"only a manager can be a witness: add --role manager for node {name}")
-        levels.require(state, levels.SAFE_DEFAULTS, "witnesses")
+        levels.require(state, levels.RELEASE_1_0, "witnesses")
     if witness and spec.availability is not Availability.DRAIN:
         raise BadRequest(
             f"node {name} is a witness and runs no tasks, so its availability stays drain. To run "

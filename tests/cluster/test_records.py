@@ -21,7 +21,7 @@ from swarmlet.cluster.state import SCHEMA
 
 RECORDS = Path(__file__).with_name("records.txt")
 #: The SCHEMA of the last release. Records may change under a higher one until that is released.
-RELEASED = 24
+RELEASED = 25
 ADVICE = """the records of the replicated state have changed, and SCHEMA is {schema} still.
 
 {diff}

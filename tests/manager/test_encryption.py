@@ -16,7 +16,7 @@ from swarmlet.manager.encryption import (
     refuse_without_wireguard,
 )
 from swarmlet.manager.errors import Conflicting
-from swarmlet.manager.levels import SAFE_DEFAULTS
+from swarmlet.manager.levels import RELEASE_1_0
 from swarmlet.manager.view import View
 from swarmlet.model import Connection, Network, NodeId, PortConfig
 from swarmlet.network.tunnelkeys import known_to_all
@@ -97,7 +97,7 @@ def test_a_node_goes_on_changing_its_key_only_when_every_node_knows_the_last_ste
         node, cluster = world.state.nodes[own], world.state.cluster
         assert cluster is not None
         facts = dataclasses.replace(node.facts, tunnel_keys=keys)
-        cluster = dataclasses.replace(cluster, level=SAFE_DEFAULTS)
+        cluster = dataclasses.replace(cluster, level=RELEASE_1_0)
         acknowledged = dict.fromkeys(world.state.nodes, world.state.index)
         world.write(dataclasses.replace(node, facts=facts), cluster)
         while True:

@@ -73,7 +73,7 @@ def test_a_secret_variable_is_for_nodes_that_fill_it_in() -> None:
     files = (FileReference(id="a", name="a", target="a"),)
     container = ContainerTemplate(image="a", secrets=files, env=('A={{secret "a"}}',))
     spec = with_task(service_spec(replicas=4), container=container)
-    before = levels.SAFE_DEFAULTS - 1
+    before = levels.RELEASE_1_0 - 1
     with pytest.raises(ControlError, match=r"secrets as variables .* upgrade n2 first"):
         levels.check_service(world_of(SCHEMA, before, level=before).state, spec)
     world = world_of(SCHEMA, level=SCHEMA)

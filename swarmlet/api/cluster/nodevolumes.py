@@ -223,7 +223,7 @@ def on_node(handler: Handler, path: str) -> Handler:
 
 
 def _refuse_inconsistent_backup(call: Call, node: Node) -> None:
-    if node.facts.schema < levels.SAFE_DEFAULTS and not call.request.query.flag("pause"):
+    if node.facts.schema < levels.RELEASE_1_0 and not call.request.query.flag("pause"):
         raise ApiError(
             409,
             f"node {node_name(node, node.id)} runs an older release, whose backups are consistent "
