@@ -197,7 +197,8 @@ class Agent:
 
     def _report(self, task: TaskId, seen: Observation) -> None:
         if (entry := self.worker.tasks.get(task)) is not None:
-            self._replicas.see(task, seen, self.assignment, entry.data)
+            data = entry.data.union(entry.directories or ())
+            self._replicas.see(task, seen, self.assignment, data)
         self.network.serve(task, seen.ready)
         self.network.mesh_servers.report(task, seen)
 

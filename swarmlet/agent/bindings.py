@@ -17,6 +17,7 @@ from swarmlet.agent.journal import Journal
 from swarmlet.agent.replicavolumes import belongs_to
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import Kind, TaskAssignment
+from swarmlet.engine.volumes.directories import removed_directories
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.model import Desired, NodeId, Observation, TaskId, TaskState
 from swarmlet.model.localvolumes import MARKS_MAX, RAN_AFTER, REPLICAS_MAX, Replica, volume_marks
@@ -76,7 +77,10 @@ class Replicas:
         return tuple(kept.replica for kept in self._kept.values())
 
     def see(self, id_: TaskId, seen: Observation, assignment: Assignment, data: Set[str]) -> None:
-        """Take what is reported of a task, which writes to the node-local volumes in *data*."""
+        """Take what is reported of a task, which writes to the node-local volumes in *data*.
+
+        Those that begin with a slash are directories of the host.
+        """
         is_new = id_ not in self._running or self._data[id_] != data
         has_begun = is_new and TaskState.STARTING <= seen.state <= TaskState.RUNNING
         if seen.restarts_at or seen.state is TaskState.FAILED:
@@ -90,8 +94,10 @@ class Replicas:
         task = assignment.find(Kind.TASK, id_, TaskAssignment)
         # Those with the task's id in their names go with it.
         names = {name for name in self._volumes.claims.get(id_, ()) if id_ not in name}
-        if task is None or task.desired > Desired.RUNNING or not names:
+        directories = {name for name in data if name.startswith("/")}
+        if task is None or task.desired > Desired.RUNNING or not (names or directories):
             return None
+        data = data - directories
         marks = set(volume_marks(task.template))
         # Volumes that an earlier version used still count: a rollback needs them.
         if before := self._kept.get((task.service_name, task.slot)):
@@ -100,6 +106,9 @@ class Replicas:
                 earlier = {name for name in earlier if not belongs_to(name, task.service_name)}
             data, names = data | earlier, names | earlier
             marks.update(before.replica.marks if earlier else ())
+            if before.replica.service_id == task.service:
+                sources = {one.source for part in task.template.containers for one in part.mounts}
+                directories |= set(before.replica.directories) - sources
         replica = Replica(
             service=task.service_name,
             slot=task.slot,
@@ -108,6 +117,7 @@ class Replicas:
             since=(assignment.epoch, assignment.index),
             service_id=task.service,
             node=self._node,
+            directories=tuple(sorted(directories))[:MARKS_MAX],
         )
         passed = _with_data(_Kept(replica, tuple(sorted(names))), data)
         failed = replace(passed.replica, since=before.replica.since if before else ())
@@ -149,11 +159,20 @@ class Replicas:
         # A sidecar's volume is made only after its task has begun.
         there = {name for names in self._volumes.claims.values() for name in names}
         there |= await trio.to_thread.run_sync(self._volumes.names)
+        idle = (one.replica for one in before.values() if one.replica.task not in self._running)
+        paths = {path for replica in idle for path in replica.directories}
+        gone: set[str] = set()
+        if paths:  # a disk that hangs must not keep the daemon from ending
+            gone = await trio.to_thread.run_sync(removed_directories, paths, abandon_on_cancel=True)
         for key, kept in before.items():
-            if self._kept.get(key) is not kept or there.issuperset(kept.volumes):
+            is_whole = there.issuperset(kept.volumes) and gone.isdisjoint(kept.replica.directories)
+            if self._kept.get(key) is not kept or is_whole:
                 continue
-            if left := tuple(name for name in kept.volumes if name in there):
-                kept, data = replace(kept, volumes=left), kept.replica.volumes
+            left = tuple(name for name in kept.volumes if name in there)
+            directories = tuple(path for path in kept.replica.directories if path not in gone)
+            if left or directories:
+                data = kept.replica.volumes
+                kept = _Kept(replace(kept.replica, directories=directories), left)
                 self._kept[key] = kept if data is None else _with_data(kept, there & set(data))
             else:
                 del self._kept[key]

@@ -27,6 +27,7 @@ from swarmlet.engine.hostfiles import read_host_files
 from swarmlet.engine.records import ContainerConfig, MountKind, MountPoint, Owner
 from swarmlet.engine.spec import config_in
 from swarmlet.engine.volumes.anonymous import remove_unused
+from swarmlet.engine.volumes.directories import data_directories
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import ImageError
 from swarmlet.model import ACCESS, HOST_NETWORK, Desired, PortConfig
@@ -109,27 +110,37 @@ class ContainerFactory:
             )
             with suppress(UnusableTemplate):  # its start will say so
                 points += containers.points_of(self._filling(replace(task, template=mounting))())
+        paths = {one.source for one in points if one.kind is MountKind.BIND and not one.read_only}
         points = [point for point in points if point.kind is MountKind.VOLUME]
         names = {point.source for point in points}
-        if names and names != self._volumes.claims.get(entry.id):
+        if (names or paths) and names != self._volumes.claims.get(entry.id):
             self._volumes.claims[entry.id] = names
-            entry.data = await trio.to_thread.run_sync(self._data_among, entry.id, points)
+            entry.data, entry.written = await trio.to_thread.run_sync(
+                self._data_among, entry.id, points
+            )
             entry.is_told = False  # the report of its replica goes by these
+        if paths and task.slot and entry.mounts and entry.directories is None:
+            lasting = [path for path in paths if entry.id not in path]
+            entry.directories = frozenset(await trio.to_thread.run_sync(data_directories, lasting))
+            entry.is_told = False
 
-    def _data_among(self, task: str, points: Iterable[MountPoint]) -> frozenset[str]:
+    def _data_among(
+        self, task: str, points: Iterable[MountPoint]
+    ) -> tuple[frozenset[str], frozenset[str]]:
         """The volumes that outlive *task* and hold data that no other node has. Blocks.
 
-        A volume that a user has created may be an NFS share, though the service only names it.
+        Second, the same with the replicated volumes that it writes to. A volume that a user has
+        created may be an NFS share, though the service only names it.
         """
-
-        def is_local(point: MountPoint) -> bool:
+        local, replicated = set(), set()
+        for point in (one for one in points if not one.read_only or ACCESS in one.labels):
             if asks_for_copies(point.volume_options) or self._volumes.is_replicated(point.source):
-                return False
-            record = self._volumes.find(point.source)
-            return is_of_one_node(point.volume_options or (record.options if record else {}))
-
-        written = (point for point in points if not point.read_only or ACCESS in point.labels)
-        return frozenset(one.source for one in written if task not in one.source and is_local(one))
+                replicated.add(point.source)
+            elif task not in point.source:
+                record = self._volumes.find(point.source)
+                if is_of_one_node(point.volume_options or (record.options if record else {})):
+                    local.add(point.source)
+        return frozenset(local), frozenset(local | replicated)
 
     async def image_of(self, task: TaskAssignment, tell: Callable[[str], None]) -> UnpackedImage:
         """*tell* hears how far it is. Raises ImageError."""

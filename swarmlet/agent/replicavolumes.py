@@ -22,9 +22,19 @@ PATH_CHARACTERS = 50
 def name_of(task: TaskAssignment, target: str) -> str:
     """Return the name of the volume at *target*, such as `db.1-var-lib-mysql-5e0b0a2c`."""
     sidecar = f".{task.part}" if task.part else ""
-    path = re.sub(r"[^a-zA-Z0-9]+", "-", target)[-PATH_CHARACTERS:].strip("-")
+    path = _path_in_name(target)
     checksum = zlib.crc32(target.encode(errors="surrogateescape"))
     return f"{task.service_name}.{task.slot or 'global'}{sidecar}-{path}-{checksum:08x}"
+
+
+def _path_in_name(target: str) -> str:
+    return re.sub(r"[^a-zA-Z0-9]+", "-", target)[-PATH_CHARACTERS:].strip("-")
+
+
+def is_at(volume: str, service: str, target: str) -> bool:
+    """Whether *volume* is the anonymous one of a replica of *service* at *target*, or below it."""
+    start = rf"{re.escape(service)}\.(\d+|global)(\.[^-]+)?-{_path_in_name(target)}-"
+    return belongs_to(volume, service) and re.match(start, volume) is not None
 
 
 def belongs_to(volume: str, service: str) -> bool:

@@ -64,6 +64,9 @@ class LocalTask:
     gone: TaskAssignment | None = None  # what *task* was before it left the assignment
     has_files: bool = False  # it has ended, and more than its log was kept
     data: frozenset[str] = frozenset()  # the node-local volumes that it writes to
+    #: The same of the host's directories; None until it has a container, when its disks are there.
+    directories: frozenset[str] | None = None
+    written: frozenset[str] = frozenset()  # *data*, and the replicated volumes that it writes to
 
     @property
     def key(self) -> str:
@@ -113,13 +116,21 @@ class LocalTask:
         )
 
     def precedes(self, other: LocalTask) -> bool:
-        """Whether this task is being stopped, and *other* takes its slot and writes to its data."""
+        """Whether this task is being stopped, and *other* takes its place and writes to its data.
+
+        That is the next task of its slot, or any task if its service was removed: the service may
+        have come back under another name.
+        """
         own, next_ = self.task or self.gone, other.task
-        if own is None or next_ is None or own.slot != next_.slot:
+        if own is None or next_ is None:
+            return False
+        is_removed = self.task is None or own.desired is Desired.REMOVE
+        if own.slot != next_.slot and not (is_removed and own.service != next_.service):
             return False
         is_stopped = self.task is None or own.desired > Desired.RUNNING
         is_alive = self.progress.phase is not Phase.ENDED
-        return is_stopped and is_alive and any(one.source in other.data for one in self.mounts)
+        written = other.written.union(other.directories or ())
+        return is_stopped and is_alive and any(one.source in written for one in self.mounts)
 
     def is_news(self, task: TaskAssignment | None) -> bool:
         """Whether its loop has to look at *task*, which is to take the place of the one here.

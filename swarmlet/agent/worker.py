@@ -841,7 +841,8 @@ class Worker:
 
     async def _begin(self, entry: LocalTask, task: TaskAssignment) -> bool:
         """Wait for what comes before the task's own container; return whether that may start."""
-        if entry.data and not await self._interruptible(entry, partial(self._await_volumes, entry)):
+        has_data = entry.written or entry.directories
+        if has_data and not await self._interruptible(entry, partial(self._await_volumes, entry)):
             return False
         self._reach(entry, TaskState.STARTING, "starting")
         if task.template.sidecars:

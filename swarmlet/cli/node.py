@@ -256,7 +256,8 @@ def _tell_of_copies(app: App, node: str, name: str) -> None:
 def _warn_of_volumes(app: App, node: str, name: str) -> None:
     """Say before the drain which replicas will stop rather than move."""
     bound = [
-        f"{service['Spec']['Name']}.{one['Slot']} ({', '.join(one['Volumes'])})"
+        f"{service['Spec']['Name']}.{one['Slot']} "
+        f"({', '.join([*one['Volumes'], *one.get('Directories', ())])})"
         for service in app.client.get("/services")
         for one in service.get("Bindings") or ()
         if one["NodeID"] == node

@@ -6,7 +6,10 @@ or on none, until the user abandons the data.
 
 Nodes report the replicas whose volumes they have (agent/bindings.py), and `record` copies that into
 the replicated state. There it outlives the replica's tasks, its service, the leader and the node's
-membership. Before a node has reported, the replica's last task tells the node.
+membership. Before a node has reported, the replica's last task tells the node, and before there is
+a task, the service's `volume_nodes` (volumeplacement.py).
+
+A directory of the host that a single replica writes to binds it as a volume does.
 """
 
 from __future__ import annotations
@@ -41,13 +44,17 @@ from swarmlet.model import (
 from swarmlet.model.localvolumes import (
     REPLICAS_MAX,
     Replica,
+    binding_directories,
     data_volumes,
     has_slots,
     is_bound,
     is_claim,
     keeps_anonymous_volumes,
     local_volumes,
+    tied_volumes,
     volume_marks,
+    written_directories,
+    written_paths,
 )
 
 #: How the scheduler's explanation begins for a replica whose node cannot run it.
@@ -74,15 +81,20 @@ class Bindings:
         if not has_slots(service) or service.spec.offline is OfflinePolicy.MOVE:
             return None
         stored = self._stored(service, slot)
-        if stored is None:
+        own: Binding | None
+        if found := found_volumes(self._view, service):
+            paths = tuple(name for name in found if name.startswith("/"))
+            volumes = tuple(name for name in found if name not in paths)
+            own = new_binding(self._view, service, slot, min(found.values()), volumes, paths)
+        elif stored is None:
             own = self._inferred(service, slot, tasks)
         elif stored.node:
             own = stored
         else:
             own = self._on_node_of(service, slot, filter(is_wanted, tasks))
-        if own is not None and not service.spec.is_job:
+        if own is not None and not service.spec.is_job and is_bound(service):
             return own
-        # A job works on the data of a service, so it goes wherever that service is now.
+        # A job or a reader works on the data of a service, so it goes wherever that is now.
         return self._shared(service, slot, stored.abandoned if stored else (), own) or own
 
     def stale_copies(self, service: Service, slot: int) -> dict[NodeId, tuple[str, ...]]:
@@ -126,7 +138,7 @@ class Bindings:
             return None
         cluster = self._state.cluster
         node, replica = max(copies, key=lambda copy: (recency_of(cluster, copy[1]), copy[0]))
-        return new_binding(self._view, service, slot, node, replica.volumes)
+        return new_binding(self._view, service, slot, node, replica.volumes, replica.directories)
 
     def _on_node_of(self, service: Service, slot: int, tasks: Iterable[Task]) -> Binding | None:
         node = next((task.node for task in tasks if task.node), None)
@@ -149,6 +161,8 @@ class Bindings:
             holders = active.difference(abandoned)
             if not holders and own is None:
                 holders = others.difference(abandoned)
+            if not holders and own is None and not mount.read_only and is_bound(service):
+                holders = self._nodes_of_readers(mount.source).difference(abandoned)
             if not holders:
                 continue
             node = nodes.get(min(holders))
@@ -171,7 +185,34 @@ class Bindings:
             if with_own or user.id != asking.id:
                 placed = (task.node for task in self._wanted.get(user.id, ()))
                 (others if user.spec.is_job else active).update(placed, self._placed[user.id])
+        for user, node in self._found.get(volume, ()):
+            if user.id != asking.id:
+                (active if is_bound(user) and not user.spec.is_job else others).add(node)
         return active, others
+
+    def _nodes_of_readers(self, volume: str) -> set[NodeId]:
+        """Where single replicas run that have started before any writer of *volume*."""
+        nodes = set()
+        for user in self._readers.get(volume, ()):
+            nodes |= {task.node for task in self._wanted.get(user.id, ())} | self._placed[user.id]
+        return set(filter(self._view.is_up, nodes))
+
+    @cached_property
+    def _readers(self) -> dict[str, list[Service]]:
+        found: dict[str, list[Service]] = {}
+        for service in self._state.services.values():
+            for name, mount in tied_volumes(service).items():
+                if mount.read_only and not service.spec.is_job:
+                    found.setdefault(name, []).append(service)
+        return found
+
+    @cached_property
+    def _found(self) -> dict[str, list[tuple[Service, NodeId]]]:
+        found: dict[str, list[tuple[Service, NodeId]]] = {}
+        for service in self._state.services.values():
+            for name, node in found_volumes(self._view, service).items():
+                found.setdefault(name, []).append((service, node))
+        return found
 
     @cached_property
     def _reported(self) -> dict[tuple[str, int], list[tuple[NodeId, Replica]]]:
@@ -218,9 +259,20 @@ class Bindings:
         return found
 
 
+def found_volumes(view: View, service: Service) -> dict[str, NodeId]:
+    """Return those `volume_nodes` of *service* that still count."""
+    if not service.volume_nodes:
+        return {}
+    mounted = {*tied_volumes(service), *binding_directories(service, written_paths(service.spec))}
+    pairs = service.volume_nodes.items()
+    return {name: node for name, node in pairs if name in mounted and node in view.state.nodes}
+
+
 def _is_about(record: Binding | Replica, service: Service) -> bool:
     """Whether *record* is of volumes that *service* uses. Its name may have been another's."""
     if record.has_anonymous and keeps_anonymous_volumes(service.spec):
+        return True
+    if binding_directories(service, record.directories):
         return True
     if not is_bound(service):
         return False
@@ -237,20 +289,31 @@ def _by_replica(view: View) -> dict[tuple[str, int], list[tuple[NodeId, Replica]
     """The copies that nodes have reported, by the service's name and the slot."""
     found: dict[tuple[str, int], list[tuple[NodeId, Replica]]] = {}
     replicated = {one.name for one in view.state.volumes.values() if not one.removed}
+    services = {service.spec.name: service for service in view.state.services.values()}
     for node, replicas in view.replicas.items():
         for replica in replicas if node in view.state.nodes else ():
             if replicated and not replicated.isdisjoint(replica.volumes or ()):  # it was converted
                 plain = (name for name in replica.volumes or () if name not in replicated)
                 replica = replace(replica, volumes=tuple(plain))
-            if replica.slot and replica.volumes != ():
+            if replica.directories and (service := services.get(replica.service)):
+                binding = binding_directories(service, replica.directories)
+                replica = replace(replica, directories=binding)
+            if replica.slot and (replica.volumes != () or replica.directories):
                 found.setdefault(replica.key, []).append((node, replica))
     return found
 
 
 def new_binding(
-    view: View, service: Service, slot: int, node: NodeId, volumes: tuple[str, ...] | None = None
+    view: View,
+    service: Service,
+    slot: int,
+    node: NodeId,
+    volumes: tuple[str, ...] | None = None,
+    directories: tuple[str, ...] = (),
 ) -> Binding:
     """Without *volumes* from the node, they are named as in the spec."""
+    if volumes is None:
+        directories = binding_directories(service, service.directories)
     row = view.state.nodes.get(node)
     known = (one.hostname for one in view.state.bindings.values() if one.node == node)
     in_spec = (
@@ -263,7 +326,8 @@ def new_binding(
         service_id=service.id,
         node=node,
         hostname=name_of(row) if row is not None else next(known, node),
-        volumes=volumes or tuple(dict.fromkeys(in_spec)),
+        volumes=tuple(dict.fromkeys(in_spec)) if volumes is None else volumes,
+        directories=directories,
         marks=volume_marks(service.spec.task),
         created_at=view.now,
         updated_at=view.now,
@@ -275,7 +339,8 @@ def new_binding(
 
 def waiting_text(binding: Binding, reason: str) -> str:
     """Explain why a replica waits. Without a *reason* its node was removed."""
-    volumes = f"{'s' * (len(binding.volumes) > 1)} {', '.join(binding.volumes)}"
+    names = *binding.volumes, *binding.directories
+    volumes = f"{'s' * (len(names) > 1)} {', '.join(names)}"
     if reason:
         return f"{WAITS}{volumes} on node {binding.hostname} ({reason})"
     return (
@@ -365,6 +430,8 @@ def abandon(view: View, draft: Draft, service: Service, slot: int | None) -> lis
         for task in wanted:  # also one without a node: its successor has the current version
             draft.put(replace(task, desired=Desired.SHUTDOWN, updated_at=view.now))
         freed.append(binding)
+    if freed and service.volume_nodes:
+        draft.put(replace(service, volume_nodes=frozendict()))
     if not freed and slot is not None:
         raise BadRequest(f"{name}.{slot} is not bound to a node; see `swarmlet service ps {name}`")
     if not freed:
@@ -379,7 +446,7 @@ def abandon_notices(view: View, freed: Collection[Binding]) -> Iterator[str]:
     """Say what was abandoned, and which other replicas still wait for the same volumes."""
     ids = {binding.id for binding in freed}
     for binding in freed:
-        volumes = ", ".join(binding.volumes)
+        volumes = ", ".join((*binding.volumes, *binding.directories))
         yield f"{binding.id} starts elsewhere without {volumes}, left on node {binding.hostname}"
         for row in view.state.bindings.values():
             is_other = row.id not in ids and row.service_id in view.state.services
@@ -429,8 +496,9 @@ def _with_new_copy(
 ) -> Binding | None:
     """Return the binding to the node that runs the replica now, if it differs from *row*."""
     for node, replica in reported:
-        known = (row.node, row.service_id, row.volumes) if row is not None else None
-        if row and known == (node, replica.service_id, replica.volumes or row.volumes):
+        known = (row.node, row.service_id, row.directories) if row is not None else None
+        is_same = known == (node, replica.service_id, replica.directories)
+        if row and is_same and replica.volumes in (None, row.volumes):
             continue
         task = view.state.tasks.get(replica.task)
         if task is None or task.node != node or task.service != service.id:
@@ -443,7 +511,9 @@ def _with_new_copy(
         # An older node reports read-only and remote volumes, too.
         if is_current and (replica.volumes or is_bound(service)):
             return replace(
-                new_binding(view, service, replica.slot, node, replica.volumes),
+                new_binding(
+                    view, service, replica.slot, node, replica.volumes, replica.directories
+                ),
                 marks=replica.marks,
                 has_anonymous=replica.has_anonymous,
                 abandoned=tuple(other for other in row.abandoned if other != node) if row else (),
@@ -489,7 +559,7 @@ def _has_reported_all(view: View, id_: NodeId) -> bool:
 
 
 def _judge_services(view: View) -> Iterator[Store]:
-    """Correct `has_local_volumes` of the services whose specs do not tell the truth about it."""
+    """Correct what the records of services say of their data, where their specs cannot tell."""
     state = view.state
     replicas = [one for reported in view.replicas.values() for one in reported]
     records: list[Binding | Replica] = [*state.bindings.values(), *replicas]
@@ -503,6 +573,9 @@ def _judge_services(view: View) -> Iterator[Store]:
         if task.spec_version == service.spec_version
         and data_volumes(service.spec, service.replicated)
     }
+    directories: defaultdict[str, set[str]] = defaultdict(set)
+    for one in records:
+        directories[one.service].update(one.directories)
     for service in state.services.values():
         verdict = service.has_local_volumes
         if service.id in anonymous:
@@ -511,5 +584,24 @@ def _judge_services(view: View) -> Iterator[Store]:
             verdict = False
         elif (verdict and not view.awaits_hosts()) or (verdict is False and service.id in local):
             verdict = None
-        if verdict != service.has_local_volumes:
-            yield Store(replace(service, has_local_volumes=verdict))
+        known, found = service.directories, service.volume_nodes
+        written = written_directories(service, sorted(directories.get(service.spec.name, ())))
+        if written != known and levels.has(state, levels.RELEASE_1_1):
+            known = known if known and view.awaits_hosts() else written
+        if found and _is_superseded(view, service):
+            found = frozendict()
+        before = service.has_local_volumes, service.directories, service.volume_nodes
+        if (verdict, known, found) != before:
+            yield Store(
+                replace(service, has_local_volumes=verdict, directories=known, volume_nodes=found)
+            )
+
+
+def _is_superseded(view: View, service: Service) -> bool:
+    """Whether stored bindings now say what `volume_nodes` says. Those follow a moved volume."""
+    state, found = view.state, found_volumes(view, service)
+    rows = [row for row in state.bindings.values() if row.node in found.values()]
+    if is_bound(service):
+        return not found or any(row.service_id == service.id for row in rows)
+    held = {name for row in rows if row.service_id in state.services for name in row.volumes}
+    return held.issuperset(found)

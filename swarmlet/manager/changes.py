@@ -52,7 +52,7 @@ from swarmlet.model import (
     revision_id,
 )
 from swarmlet.model.identifiers import ID_ALPHABET, ID_CHARACTERS
-from swarmlet.model.localvolumes import local_volumes
+from swarmlet.model.localvolumes import has_several, local_volumes
 
 #: Decisions in one change, a step of some milliseconds: others have their turn behind it. A task is
 #: about 300 bytes, and an entry must stay far below its limit.
@@ -318,6 +318,7 @@ def put_spec(
         # Another schedule, or the end of a pause, makes up for nothing.
         due_at=service.due_at if spec.schedule == service.spec.schedule else now,
         has_local_volumes=_local_volumes_after(service, spec),
+        had_several=service.had_several or has_several(service.spec),
         updated_at=now,
     )
     if replaces:

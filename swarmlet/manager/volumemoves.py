@@ -21,7 +21,7 @@ from swarmlet.manager.filters import why_away
 from swarmlet.manager.hostconflicts import name_of
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import Binding, Desired, Node, NodeId, Service, Task
-from swarmlet.model.localvolumes import local_volumes
+from swarmlet.model.localvolumes import binding_directories, local_volumes
 from swarmlet.model.replicatedvolumes import volume_name
 from swarmlet.util.records import dataclass
 
@@ -127,6 +127,12 @@ def _check_replica(state: ClusterState, move: Move, row: Binding, target: Node) 
                 "would not follow its copies: add such a mount first"
             )
         return
+    if service and (directories := binding_directories(service, row.directories)):
+        raise BadRequest(
+            f"{row.id} is also bound to its node by the directory {directories[0]}, which does "
+            f"not move; copy that yourself, and name its mount with `swarmlet service update "
+            f"--movable-mounts TARGET {row.service}`"
+        )
     if service and (unmet := first_unmet(service.spec.task.placement, target)):
         raise BadRequest(
             f"node {name_of(target)} does not meet the constraint {unmet} of service "
@@ -182,6 +188,11 @@ def commit(view: View, draft: Draft, move: Move) -> None:
             is_unreported=True,
         )
         draft.put(moved)
+    names = volumes_of(view.state, move)
+    for service in view.state.services.values():
+        if any(service.volume_nodes.get(name) == move.source for name in names):
+            nodes = frozendict.fromkeys(service.volume_nodes.keys() & set(names), move.target)
+            draft.put(replace(service, volume_nodes=nodes))
 
 
 def cancel(view: View, draft: Draft, move: Move) -> None:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import posixpath
 import zlib
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import replace
 
 from swarmlet.model.objects import NodeId, Service, ServiceId, TaskId
-from swarmlet.model.replicatedvolumes import asks_for_copies, named_mounts
+from swarmlet.model.replicatedvolumes import asks_for_copies, named_mounts, volume_name
 from swarmlet.model.specs import (
     ACCESS,
     Mount,
@@ -22,6 +23,28 @@ from swarmlet.util.records import dataclass
 
 #: A volume with one of these in its name is new for each task, as a pod's emptyDir is.
 _PER_TASK = ".Task.ID", ".Task.Name"
+#: What is below these belongs to the host, and is not the data of a service.
+SYSTEM_DIRECTORIES = (
+    *("/run", "/var/run", "/dev", "/proc", "/sys"),
+    *("/tmp", "/etc", "/usr", "/lib", "/var/log"),
+)
+
+# Labels of a service. Docker's client can set them, and keeps them when it updates the service.
+
+#: `true`: several of its replicas may write to one volume.
+SHARE_VOLUMES = "swarmlet.share-volumes"
+#: Volumes, separated by commas, without whose files it may start.
+START_EMPTY = "swarmlet.start-empty"
+#: Targets of bind mounts, separated by commas, that do not bind it to its node.
+MOVABLE_MOUNTS = "swarmlet.movable-mounts"
+
+
+def listed_in(labels: Mapping[str, str], label: str) -> set[str]:
+    return {word.strip() for word in labels.get(label, "").split(",")} - {""}
+
+
+def shares_volumes(labels: Mapping[str, str]) -> bool:
+    return labels.get(SHARE_VOLUMES, "false").lower() not in ("false", "no", "0")
 
 
 def is_of_one_node(options: Mapping[str, str]) -> bool:
@@ -56,6 +79,72 @@ def data_volumes(spec: ServiceSpec, replicated: Container[str] = ()) -> list[Mou
     return [mount for mount in mounts if not mount.read_only or is_claim(mount)]
 
 
+def tied_volumes(service: Service) -> dict[str, Mount]:
+    """Return the plain volumes whose name means one directory in the whole swarm, by that name.
+
+    These are the claims, and the named volumes of a single replica or a job. Any other service has
+    a volume of that name on each of its nodes.
+    """
+    spec, found = service.spec, {}
+    if spec.offline is OfflinePolicy.MOVE or not has_slots(service):
+        return {}
+    is_alone = is_single(spec) or spec.mode == ReplicatedJob()
+    for mount in sorted(local_volumes(spec, service.replicated), key=lambda one: not one.read_only):
+        name = volume_name(mount.source, service, slot=int(is_alone))
+        if name and (is_alone or spec.is_job or is_claim(mount)):
+            found[name] = mount  # one that writes comes last
+    return found
+
+
+def is_single(spec: ServiceSpec) -> bool:
+    """Whether it has one replica, or is stopped."""
+    return isinstance(spec.mode, Replicated) and spec.mode.replicas <= 1 and not spec.autoscale
+
+
+def has_several(spec: ServiceSpec) -> bool:
+    return isinstance(spec.mode, Replicated) and not is_single(spec)
+
+
+def is_system_path(path: str) -> bool:
+    path = posixpath.normpath(f"/{path.lstrip('/')}")
+    return path == "/" or any(f"{path}/".startswith(f"{one}/") for one in SYSTEM_DIRECTORIES)
+
+
+def written_paths(spec: ServiceSpec) -> list[str]:
+    """Return the sources of the bind mounts in which a single replica may keep its data.
+
+    Only a node can tell which of them are its own directories (engine/volumes/directories.py).
+    """
+    if not is_single(spec) or spec.offline is OfflinePolicy.MOVE:
+        return []
+    movable = set(map(posixpath.normpath, listed_in(spec.labels, MOVABLE_MOUNTS)))
+    return [
+        mount.source
+        for container in spec.task.containers
+        for mount in container.mounts
+        if mount.type is MountType.BIND and not mount.read_only
+        if not is_system_path(mount.source) and posixpath.normpath(mount.target) not in movable
+        if not any(word in mount.source for word in _PER_TASK)
+    ]
+
+
+def written_directories(service: Service, directories: Collection[str]) -> tuple[str, ...]:
+    """Return those *directories* of a node that are among the service's written_paths()."""
+    paths = written_paths(service.spec) if directories else []
+    has_template = any("{{" in path for path in paths)
+    return tuple(one for one in directories if has_template or one in paths)
+
+
+def binding_directories(service: Service, directories: Collection[str]) -> tuple[str, ...]:
+    """Return those *directories* of a node that bind the replica of *service* to it.
+
+    None does if it has a replicated volume, whose purpose is that the replica can move.
+    """
+    if not (directories and service.binds_directories) or has_replicated_volumes(service):
+        return ()
+    return written_directories(service, directories)
+
+
 def is_claim(mount: Mount) -> bool:
     """Whether it is a Kubernetes claim, which is one volume for all workloads that mount it."""
     return ACCESS in mount.labels
@@ -70,6 +159,8 @@ def writes_local_data(service: Service) -> bool:
     """Whether its tasks keep data on their nodes, so that two of one replica must not overlap."""
     if service.spec.offline is OfflinePolicy.MOVE:
         return False
+    if binding_directories(service, service.directories):
+        return True
     if service.has_local_volumes is not None:
         return service.has_local_volumes
     return bool(data_volumes(service.spec, service.replicated))
@@ -124,6 +215,7 @@ class Replica:
     volumes: tuple[str, ...] | None = None
     has_anonymous: bool = False  # some of those have no name in the spec
     node: NodeId = NodeId("")  # the node's id then: it has another one after it joins again
+    directories: tuple[str, ...] = ()  # the local ones that it writes to through bind mounts
 
     @property
     def key(self) -> tuple[str, int]:
@@ -132,7 +224,8 @@ class Replica:
     @property
     def bytes_max(self) -> int:
         """How much room it takes in a message, at most."""
-        return 256 + 5 * len(self.marks) + sum(len(name) + 2 for name in self.volumes or ())
+        names = *(self.volumes or ()), *self.directories
+        return 256 + 5 * len(self.marks) + sum(len(name.encode()) + 3 for name in names)
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +246,9 @@ class ReplicaNews:
         before = {replica.key: replica for replica in told}
         # One that has not changed is the same object in both.
         came = tuple(replica for replica in now if before.pop(replica.key, None) is not replica)
-        return cls(came, tuple(replace(replica, volumes=None) for replica in before.values()))
+        return cls(
+            came, tuple(replace(one, volumes=None, directories=()) for one in before.values())
+        )
 
     def applied_to(self, known: Sequence[Replica]) -> tuple[Replica, ...]:
         meant = {replica.key for replica in (*self.came, *self.gone)}

@@ -324,6 +324,16 @@ class Service:
     has_local_volumes: bool | None = None
     #: The sources of its mounts that name replicated volumes. They bind no replica to a node.
     replicated: tuple[str, ...] = ()
+    #: The node of each volume or directory as it was found when the service began to mount it. Its
+    #: tasks start there, until a stored binding takes over.
+    volume_nodes: Mapping[str, NodeId] = frozendict()
+    #: The sources of its writable bind mounts that nodes have reported as local directories.
+    directories: tuple[str, ...] = ()
+    #: Whether those bind a single replica. False until a service of 1.0.0 is updated.
+    binds_directories: bool = False
+    had_several: bool = False  # replicas, in an earlier spec
+    #: Volumes with files whose place an empty one has taken, without a user's consent.
+    replaced_volumes: tuple[str, ...] = ()
 
     @property
     def due_version(self) -> int:
@@ -604,6 +614,7 @@ class Binding:
     is_unreported: bool = False
     #: The targets of cancelled moves that may still have a copy, each with the id of its move.
     cancelled: Mapping[NodeId, str] = frozendict()
+    directories: tuple[str, ...] = ()  # of the node, which bind the replica as *volumes* do
 
 
 def binding_id(service: str, slot: int) -> str:

@@ -356,7 +356,9 @@ def _bound_lines(service: Document) -> list[Line]:
     if not nodes:
         return []
     where = f"node{'s' * (len(nodes) > 1)} {', '.join(nodes)}"
-    volumes = f"volume{'s' * (len(bindings[0]['Volumes']) > 1)} {', '.join(bindings[0]['Volumes'])}"
+    names = [*bindings[0]["Volumes"], *bindings[0].get("Directories", ())]
+    kind = f"volume{'s' * (len(names) > 1)} " if bindings[0]["Volumes"] else ""
+    volumes = f"{kind}{', '.join(names)}"
     return [Line("data", f"{service['Spec']['Name']} is bound to {where} by {volumes}")]
 
 

@@ -144,6 +144,7 @@ def _write(binding: Binding) -> dict[str, Any]:
         "NodeID": binding.node,
         "Hostname": binding.hostname,
         "Volumes": list(binding.volumes),
+        "Directories": list(binding.directories),
     }
 
 

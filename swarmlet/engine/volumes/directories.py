@@ -1,0 +1,50 @@
+"""Tells which sources of bind mounts are directories with data that only this host has."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection
+
+from swarmlet.engine.volumes.fileservers import follow, has_server
+from swarmlet.engine.volumes.mounts import missing_disk
+from swarmlet.model.localvolumes import is_system_path
+from swarmlet.runtime.mounttable import mount_of, mounts_around, read_mountinfo
+
+#: Other hosts mount the same files, although there is no server in the sense of has_server().
+CLUSTER_FILE_SYSTEMS = ("gfs2", "ocfs2", "gpfs", "beegfs", "pvfs2", "vboxsf")
+#: These are served by a process, but from the host's own disks.
+LOCAL_FUSE = ("fuseblk", "fuse.mergerfs", "fuse.gocryptfs", "fuse.encfs")
+
+
+def data_directories(paths: Collection[str]) -> list[str]:
+    """Return those *paths* that are local directories, or would be if they were created.
+
+    That leaves out files, sockets, the system's directories, and all that is on a network or
+    cluster file system. Blocks, but never waits for a file server.
+    """
+    mounts = mounts_around("", read_mountinfo()) if paths else []
+
+    def holds_data(path: str) -> bool:
+        real, served = follow(path, mounts)
+        mount = served or mount_of(real, mounts)
+        if is_system_path(path) or is_system_path(real):
+            return False
+        if mount is not None and (has_server(mount) or mount.fstype in CLUSTER_FILE_SYSTEMS):
+            return mount.fstype in LOCAL_FUSE
+        return os.path.isdir(real) or not os.path.exists(real)
+
+    return list(filter(holds_data, paths))
+
+
+def removed_directories(paths: Collection[str]) -> set[str]:
+    """Return those of data_directories() that are gone, and not just on a missing disk. Blocks."""
+    return {path for path in paths if not os.path.lexists(path) and not missing_disk([path])}
+
+
+def has_files(path: str | os.PathLike[str]) -> bool:
+    """Whether the directory has an entry. One that cannot be read may have. Blocks."""
+    try:
+        with os.scandir(path) as entries:
+            return any(entry.name != "lost+found" for entry in entries)
+    except OSError as exc:
+        return not isinstance(exc, FileNotFoundError)
