@@ -17,6 +17,7 @@ What always holds
     - No byte of a client's framing reaches a task. Each request is parsed strictly and written
       again, so the two cannot disagree about where it ends.
     - A request is sent twice only if that is safe, or if the first task has not received it.
+    - A connection to a task that a client has logged in (Negotiate, NTLM) serves only that client.
     - Every buffer and every wait has a limit, and one service cannot take all the room.
     - The daemon only says where the tasks are. No request passes through it or waits for it.
 """

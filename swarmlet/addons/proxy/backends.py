@@ -11,6 +11,7 @@ from functools import partial
 from time import monotonic
 from typing import Protocol
 
+from swarmlet.addons.proxy.exchange import IDLE_SECONDS, Client
 from swarmlet.addons.proxy.http1 import TaskConnection
 from swarmlet.addons.proxy.loop import Loop
 lazy from swarmlet.addons.proxy import http2
@@ -21,6 +22,8 @@ KEPT_SECONDS = 1.0
 #: Seconds for which a new connection may go unanswered before a kept one is closed for it. Many
 #: small servers accept another connection only when one has ended.
 LATE_SECONDS = 0.05
+#: The logged-in connections that are kept for one connection of a client.
+RESERVED_MAX = 4
 #: Seconds to connect. One lost SYN is repeated within them.
 CONNECT_SECONDS = 2.5
 #: Seconds for which a task that was not reached is the last choice.
@@ -128,6 +131,9 @@ class Backend:
         self._unanswered: dict[TaskConnection, None] = {}
         self._is_timing = self._owes_one = False
         self._multiplexed: list[http2.TaskConnection] = []
+        #: The connections that serve one client only, each with that client and its origin.
+        self._owners: dict[TaskConnection, tuple[Client, bytes]] = {}
+        self._idle_reserved: set[TaskConnection] = set()
 
     def take(self) -> TaskConnection | None:
         """Return the kept connection that was used last, so that those beyond the need expire."""
@@ -136,6 +142,20 @@ class Backend:
             if monotonic() < connection.link.deadline:
                 return connection
             connection.link.close()
+        return None
+
+    def reserve(self, connection: TaskConnection, client: Client, origin: bytes) -> None:
+        """Give *connection* to nobody else from now on.
+
+        *origin* tells apart the clients of a trusted proxy, which may share one connection to us.
+        """
+        self._owners[connection], client.reserved[connection] = (client, origin), self
+
+    def take_reserved(self, client: Client, origin: bytes) -> TaskConnection | None:
+        for connection in client.reserved:
+            if connection in self._idle_reserved and self._owners[connection][1] == origin:
+                self._idle_reserved.remove(connection)
+                return connection
         return None
 
     def take_multiplexed(self) -> http2.TaskConnection | None:
@@ -174,7 +194,7 @@ class Backend:
 
     def close_kept(self) -> None:
         """A task that is to stop may wait until nobody is connected."""
-        for connection in tuple(self._idle):
+        for connection in (*self._idle, *self._idle_reserved):
             connection.link.close()
         for shared in self._multiplexed:
             shared.end()
@@ -186,6 +206,13 @@ class Backend:
         self._owes_one = False
 
     def give_back(self, connection: TaskConnection) -> None:
+        if (owner := self._owners.get(connection)) is not None:
+            if self.is_ready and len(owner[0].reserved) <= RESERVED_MAX:
+                connection.link.deadline = monotonic() + IDLE_SECONDS
+                self._idle_reserved.add(connection)
+            else:
+                connection.link.close()
+            return
         if not self.is_ready or (self._owes_one and self._unanswered):
             self._owes_one = False
             connection.link.close()
@@ -212,6 +239,9 @@ class Backend:
     def forget(self, connection: TaskConnection) -> None:
         self._idle.pop(connection, None)
         self._unanswered.pop(connection, None)
+        if (owner := self._owners.pop(connection, None)) is not None:
+            del owner[0].reserved[connection]
+            self._idle_reserved.discard(connection)
 
 
 class Balancer:

@@ -9,13 +9,18 @@ import math
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from dataclasses import field
 from http import HTTPStatus
 from time import monotonic
-from typing import Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 from swarmlet.addons.proxy.loop import FULL_BYTES, Link
 from swarmlet.model.requestcounts import RequestCounts
 from swarmlet.util.records import dataclass
+
+if TYPE_CHECKING:
+    from swarmlet.addons.proxy.backends import Backend
+    from swarmlet.addons.proxy.http1 import TaskConnection
 
 Fields: TypeAlias = list[tuple[bytes, bytes]]
 
@@ -45,6 +50,8 @@ class Client:
     port: int  # ours
     is_tls: bool = False
     is_trusted: bool = False  # it is a proxy whose word about its own clients counts
+    #: The connections to tasks that it has logged in. They are closed when it leaves.
+    reserved: dict[TaskConnection, Backend] = field(default_factory=dict, compare=False)
 
 
 class Reader(Protocol):
@@ -259,7 +266,7 @@ def without_named(fields: Fields, connection: bytes) -> Fields:
     if connection in (b"keep-alive", b"close"):
         return fields
     named = {name.strip() for name in connection.split(b",")}
-    return [field for field in fields if field[0].lower() not in named]
+    return [one for one in fields if one[0].lower() not in named]
 
 
 def split_target(exchange: Exchange) -> bool:

@@ -7,13 +7,16 @@ waits for the other.
 from __future__ import annotations
 
 import math
+import re
 import socket
 from abc import ABC, abstractmethod
 from time import monotonic
 
 from swarmlet.addons.proxy.backends import Backend, Connecting
 from swarmlet.addons.proxy.exchange import Call, Exchange, Fields
+from swarmlet.addons.proxy.http1 import TaskConnection
 from swarmlet.addons.proxy.loop import Link, Tunnel
+lazy from swarmlet.addons.proxy import http2
 
 #: Seconds in which a task must begin its answer, from when it was last given something to read.
 ANSWER_SECONDS = 300.0
@@ -21,6 +24,9 @@ ANSWER_SECONDS = 300.0
 SAFE_METHODS, REPEATS_MAX = (b"GET", b"HEAD", b"OPTIONS"), 3
 #: A service leaves room for one request of others for every so many of its own.
 OWN_PER_SPARE = 5
+
+#: The schemes that log in a connection rather than a request (RFC 4559, 6).
+_is_connection_login = re.compile(rb"(?:\A|,)\s*+(?:nego|ntlm|kerberos)", re.IGNORECASE).search
 
 
 class Room:
@@ -90,13 +96,15 @@ class Relay(ABC):
         backend.users.add(self)
         backend.loop.time(self)
         if is_multiplexed:
-            if (shared := backend.take_multiplexed()) is not None:
+            if not self._logs_in() and (shared := backend.take_multiplexed()) is not None:
                 self._started(shared.start(self, self.exchange, target, fields, self._body()))
                 return
-        elif (kept := backend.take()) is not None:
-            kept.start(self, self.exchange, target, fields, self._body())
-            self._started(kept)
-            return
+        else:
+            client = self.exchange.client
+            own = backend.take_reserved(client, self._origin()) if client.reserved else None
+            if (kept := own or backend.take()) is not None:
+                self._send_on(kept)
+                return
         self.exchange.wait_with(self)
         self._connecting = backend.connect(self._connected)
 
@@ -105,13 +113,32 @@ class Relay(ABC):
         if isinstance(result, str):
             self._try_again()
             return
+        if not self._is_multiplexed:
+            self._send_on(self.backend.adopt(result))
+            return
         request = self, self.exchange, self._target, self._fields, self._body()
-        if self._is_multiplexed:
-            self._started(self.backend.adopt_multiplexed(result).start(*request))
+        if self._logs_in():
+            single = http2.TaskConnection(self.backend.loop, result)
+            self._started(single.start(*request))
+            single.end()
         else:
-            connection = self.backend.adopt(result)
-            connection.start(*request)
-            self._started(connection)
+            self._started(self.backend.adopt_multiplexed(result).start(*request))
+
+    def _send_on(self, connection: TaskConnection) -> None:
+        if self._logs_in():
+            self.backend.reserve(connection, self.exchange.client, self._origin())
+        connection.start(self, self.exchange, self._target, self._fields, self._body())
+        self._started(connection)
+
+    def _logs_in(self) -> bool:
+        for name, value in self._fields:
+            if name[-13:].lower() == b"authorization" and _is_connection_login(value):
+                return True
+        return False
+
+    def _origin(self) -> bytes:
+        """The client's address, as forwarded.py has written it."""
+        return next((value for name, value in self._fields if name == b"X-Real-IP"), b"")
 
     def _body(self) -> bytes:
         self._is_whole = self.exchange.is_received

@@ -144,10 +144,10 @@ class Server:
             sock.close()
             return
         sock.setblocking(False)
-        first = _Newcomer(Client(address, port, context is not None, is_trusted), self._handle)
-        loop = self._loop
+        client = Client(address, port, context is not None, is_trusted)
+        first, loop = _Newcomer(client, self._handle), self._loop
         link = Link(loop, sock, first) if context is None else TlsLink(loop, sock, first, context)
-        first.link, link.on_close = link, self._forget
+        first.link, link.on_close = link, partial(self._forget, client)
         link.deadline = monotonic() + limits.FIRST_SECONDS
         self._links[link] = address
         self._counts[address] += 1
@@ -159,7 +159,9 @@ class Server:
                 return True
         return False
 
-    def _forget(self, link: Link) -> None:
+    def _forget(self, client: Client, link: Link) -> None:
+        for connection in tuple(client.reserved):
+            connection.cancel()
         address = self._links.pop(link)
         self._counts[address] -= 1
         if not self._counts[address]:

@@ -85,8 +85,12 @@ async def test_grpc_streams_both_ways_and_keeps_its_status() -> None:
             with pytest.raises(grpc.RpcError) as refusal:
                 channel.unary_unary("/test/Refuse")(b"", timeout=20)
             assert refusal.value.details() == "no such thing"
+            peer, login = channel.unary_unary("/test/Peer"), [("authorization", "Negotiate ann")]
+            shared, own, again = (peer(b"", 20, metadata) for metadata in ([], login, []))
+            assert shared == again != own, "a connection that is logged in is not shared"
 
     handlers = {
+        "Peer": grpc.unary_unary_rpc_method_handler(lambda _, context: context.peer().encode()),
         "Echo": grpc.stream_stream_rpc_method_handler(echo),
         "Refuse": grpc.unary_unary_rpc_method_handler(refuse),
     }
