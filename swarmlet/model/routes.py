@@ -74,6 +74,10 @@ class Route:
         return bool(self.host), not self.host.startswith("*."), self.is_exact, length
 
     @property
+    def is_guarded(self) -> bool:
+        return bool(self.allowed or self.logins)
+
+    @property
     def options(self) -> list[str]:
         """As they are written behind the port."""
         flags = {"http": self.is_plain, "h2c": self.is_h2c}

@@ -6,6 +6,7 @@ enable` (daemon/proxies.py), or which `swarmlet ingress serve` runs in the foreg
 
     proxy.py          decides about each request, and hands it to a task with addons/proxy
     table.py          which route a request takes, and which tasks serve it
+    readings.py       the ways in which servers read a path; a request passes the guards of all
     guards.py         a route's allow-list and logins (pure)
     sni.py            shows each client the certificate of the host that it names
 

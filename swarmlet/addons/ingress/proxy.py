@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Sequence
 from functools import lru_cache, partial
 from pathlib import Path
 from time import monotonic
@@ -12,15 +13,9 @@ from urllib.parse import unquote
 import trio
 
 from swarmlet.addons.ingress.guards import has_login
+from swarmlet.addons.ingress.readings import without_prefix
 from swarmlet.addons.ingress.sni import Handshakes
-from swarmlet.addons.ingress.table import (
-    Destination,
-    Index,
-    cookie_value,
-    resolved,
-    routes_of,
-    simplified,
-)
+from swarmlet.addons.ingress.table import Destination, Index, cookie_value, routes_of
 from swarmlet.addons.proxy import program
 from swarmlet.addons.proxy.backends import Backend
 from swarmlet.addons.proxy.bridge import Waiter
@@ -99,7 +94,9 @@ class Ingress:
     def handle(self, exchange: Exchange, *, has_waited: bool = False) -> None:
         if (destination := self._admit(exchange)) is None:
             return
-        backend = self._stuck_to(exchange, destination) if destination.cookie else None
+        backend = _logged_in_at(exchange, destination) if exchange.client.reserved else None
+        if backend is None and destination.cookie:
+            backend = self._stuck_to(exchange, destination)
         backend = backend or destination.balancer.choose()
         if backend is None and has_waited:
             backend = destination.balancer.last_resort()
@@ -126,9 +123,8 @@ class Ingress:
         if self._challenges and exchange.target in self._challenges:
             exchange.answer(200, [], self._challenges[exchange.target])
             return None
-        host, path = _host_of(exchange.authority), exchange.target.partition(b"?")[0].decode()
-        if "%" in path:
-            path = unquote(path)
+        host, sent = _host_of(exchange.authority), exchange.target.partition(b"?")[0].decode()
+        path = unquote(sent) if "%" in sent else sent
         if (routes := self._index.find(host, path)) is None:
             exchange.counts = self.feed.counts[""]
             if self.feed.table is None:
@@ -138,12 +134,17 @@ class Ingress:
             return None
         destination = self._destinations.get(id(routes)) or self._destination(routes)
         exchange.counts = self.feed.counts[destination.name]
-        is_odd = ".." in path or "//" in path or "/./" in path or ";" in path or "\\" in path
-        if (is_odd or "#" in path) and self._leaves_route(host, path, routes):
-            exchange.refuse(400, f"{path[:100]} leads from one route into another")
-        elif (
+        guards: Sequence[Destination] = ()
+        if self._index.has_guards(host) or ".." in path or "%2" in path:  # encoded twice
+            try:
+                guards = list(map(self._destination, self._index.guarded(host, sent, routes)))
+            except ValueError as exc:
+                exchange.refuse(400, f"{path[:100]} {exc}")
+                return None
+        if (
             self._https_port
-            and not (exchange.client.is_tls or destination.is_plain)
+            and not exchange.client.is_tls
+            and not all(one.is_plain for one in (destination, *guards))
             and self.handshakes.has_certificate(host)
             and not is_secure(exchange)
         ):
@@ -151,7 +152,7 @@ class Ingress:
             exchange.answer(
                 308, [(b"Location", f"https://{host}{port}".encode() + exchange.target)]
             )
-        elif not destination.is_guarded or self._passes_guards(exchange, destination):
+        elif not guards or self._passes_guards(exchange, guards):
             return destination
         return None
 
@@ -161,22 +162,13 @@ class Ingress:
             self._destinations[id(routes)] = made
         return self._destinations[id(routes)]
 
-    def _leaves_route(self, host: str, path: str, routes: list[Route]) -> bool:
-        """Whether a server could take *path* for one of another route, or with other guards."""
-        if self._index.find(host, resolved(path)) is not routes:
-            return True
-        other = self._index.find(host, simplified(path))
-        return other is not None and other is not routes and self._destination(other).is_guarded
-
-    def _passes_guards(self, exchange: Exchange, destination: Destination) -> bool:
-        address = origin_of(exchange, self._trusted)
-        if not all(is_within(address, networks) for networks in destination.allowed):
+    def _passes_guards(self, exchange: Exchange, guards: Sequence[Destination]) -> bool:
+        address, login = origin_of(exchange, self._trusted), exchange.value(b"authorization")
+        if not all(is_within(address, networks) for one in guards for networks in one.allowed):
             exchange.refuse(403, f"clients from {address[:60]} are not allowed here")
-        elif destination.fault:
-            exchange.refuse(503, f"service {destination.name} is closed: {destination.fault}")
-        elif not all(
-            has_login(exchange.value(b"authorization"), one) for one in destination.logins
-        ):
+        elif closed := next((one for one in guards if one.fault), None):
+            exchange.refuse(503, f"service {closed.name} is closed: {closed.fault}")
+        elif not all(has_login(login, logins) for one in guards for logins in one.logins):
             exchange.refuse(401, "a login is needed", _ASK_FOR_LOGIN)
         else:
             return True
@@ -242,6 +234,12 @@ class _Routed(Relay):
                 fields.append((b"Set-Cookie", cookie))
 
 
+def _logged_in_at(exchange: Exchange, destination: Destination) -> Backend | None:
+    """A login with NTLM takes several requests, which must all use one connection."""
+    backends = exchange.client.reserved.values()
+    return next((one for one in backends if one in destination.route_of and not one.is_lost), None)
+
+
 def _cookie_in(exchange: Exchange, name: bytes) -> bytes:
     for field, value in exchange.fields:
         for pair in value.split(b";") if field.lower() == b"cookie" else ():
@@ -261,14 +259,12 @@ def _is_grpc(exchange: Exchange) -> bool:
 
 def _stripped(route: Route, target: bytes, fields: Fields) -> bytes:
     """Return *target* without the route's path, which is added to *fields*."""
-    if not (prefix := route.path.rstrip("/").encode()):
+    if not (prefix := route.path.rstrip("/")):
         return target
     path, mark, query = target.partition(b"?")
-    steps = prefix.count(b"/")
     fields[:] = [field for field in fields if field[0].lower() != b"x-forwarded-prefix"]
-    fields.append((b"X-Forwarded-Prefix", prefix))
-    rest = b"/".join(path.split(b"/")[steps + 1 :])
-    return b"/" + rest + mark + query
+    fields.append((b"X-Forwarded-Prefix", prefix.encode()))
+    return without_prefix(prefix, path.decode()).encode() + mark + query
 
 
 def run(

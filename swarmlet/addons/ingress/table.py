@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import hashlib
-import posixpath
-import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from operator import attrgetter
 from urllib.parse import unquote
 
 from swarmlet.addons.ingress.guards import read_logins
+from swarmlet.addons.ingress.readings import fold_case, readings, steps_up, without_prefix
 from swarmlet.addons.proxy.backends import Backend, Balancer
 from swarmlet.addons.proxy.feed import Feed, Service
 from swarmlet.addons.proxy.forwarded import parse_networks
@@ -18,22 +18,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.model.routes import Route, read_routes, valid_routes
 from swarmlet.util.numerals import is_number
 
-#: A step up in a path, as any server takes it: Tomcat also with a parameter, IIS with a backslash.
-_UP = re.compile(r"[/\\]\.\.(?:;[^/\\]*)?(?=[/\\]|\Z)")
-_PARAMETER = re.compile(r";[^/]*")
 _requests_of = attrgetter("host", "path", "is_exact")
-
-
-def resolved(path: str) -> str:
-    """Return *path* as a server takes it that follows each `..`."""
-    plain, steps = _UP.subn("/..", path)
-    return posixpath.normpath(plain.replace("\\", "/")) if steps else plain
-
-
-def simplified(path: str) -> str:
-    """Return *path* as the most lenient server takes it: also without `//`, `/./` and `;x`."""
-    plain = _PARAMETER.sub("", path.replace("\\", "/").partition("#")[0])
-    return posixpath.normpath(f"/{plain.lstrip('/')}")
 
 
 @lru_cache(4096)
@@ -50,26 +35,22 @@ def routes_of(service: str, label: str) -> tuple[Sequence[Route], str]:
     return routes, ""
 
 
-class _Paths:
-    """The routes of one host. Several services may share one."""
+class _Paths[T]:
+    """What one host has under each path."""
 
     __slots__ = "exact", "longest", "prefixes"
 
     def __init__(self) -> None:
-        self.exact: dict[str, list[Route]] = {}
-        self.prefixes: dict[str, list[Route]] = {}  # without a slash at the end
+        self.exact: dict[str, list[T]] = {}
+        self.prefixes: dict[str, list[T]] = {}  # without a slash at the end
         self.longest = 0
 
-    def add(self, route: Route) -> None:
-        path = unquote(route.path)  # as that of a request is
-        known, key = (self.exact, path) if route.is_exact else (self.prefixes, path.rstrip("/"))
-        if key not in known or known[key][0].rank < route.rank:
-            known[key] = []
-        if not known[key] or known[key][0].rank == route.rank:
-            known[key].append(route)
+    def at(self, path: str, *, is_exact: bool) -> list[T]:
+        known, key = (self.exact, path) if is_exact else (self.prefixes, path.rstrip("/"))
         self.longest = max(self.longest, len(key))
+        return known.setdefault(key, [])
 
-    def find(self, path: str) -> list[Route] | None:
+    def find(self, path: str) -> list[T] | None:
         if found := self.exact.get(path) or self.prefixes.get(path):
             return found
         end = self.longest + 1
@@ -80,24 +61,87 @@ class _Paths:
 
 
 class Index:
-    """Finds routes in a time that does not grow with their number."""
+    """Finds routes in a time that does not grow with their number.
+
+    The routes that take the same requests are always returned as the same list.
+    """
 
     def __init__(self, routes: Iterable[Route]) -> None:
-        self._hosts: dict[str, _Paths] = {}
+        self._hosts: defaultdict[str, _Paths[Route]] = defaultdict(_Paths)
+        self._folded: defaultdict[str, _Paths[list[Route]]] = defaultdict(_Paths)
+        self._guarded_hosts: set[str] = set()
+        self._has_exact = False
         for route in routes:
-            if route.host not in self._hosts:
-                self._hosts[route.host] = _Paths()
-            self._hosts[route.host].add(route)
+            self._has_exact |= route.is_exact
+            path = unquote(route.path)  # as that of a request is
+            same = self._hosts[route.host].at(path, is_exact=route.is_exact)
+            if not same:
+                self._folded[route.host].at(fold_case(path), is_exact=route.is_exact).append(same)
+            if not same or same[0].rank == route.rank:
+                same.append(route)
+            elif same[0].rank < route.rank:
+                same[:] = [route]
+            if route.is_guarded:
+                self._guarded_hosts.add(route.host)
 
     def find(self, host: str, path: str) -> list[Route] | None:
-        """Return the routes of the nearest host and the longest path, always as the same list."""
-        hosts = self._hosts
-        if (paths := hosts.get(host)) is not None and (found := paths.find(path)):
+        """Return the routes of the nearest host and the longest path. *path* is decoded."""
+        return _find(self._hosts, host, path)
+
+    def has_guards(self, host: str) -> bool:
+        return bool(self._guarded_hosts) and not self._guarded_hosts.isdisjoint(_names_of(host))
+
+    def guarded(self, host: str, path: str, taken: list[Route]) -> list[list[Route]]:
+        """Return the guarded routes that a server could take the request for.
+
+        *path* is as the client sent it, and leads to the routes *taken*. Raises ValueError
+        with the reason to refuse the path.
+        """
+        found = taken, *self._selected(host, path, taken)
+        return list({id(one): one for one in found if any(r.is_guarded for r in one)}.values())
+
+    def _selected(self, host: str, path: str, taken: list[Route]) -> Iterator[list[Route]]:
+        paths = readings(path)
+        for route in taken:
+            if route.strips and (prefix := route.path.rstrip("/")):
+                left = readings(without_prefix(prefix, path))
+                paths |= {unquote(prefix) + one for one in left}
+                # Another route may lead to the same port without `strip`, and guard a path there.
+                # One for `/` does not count, since it would leave nothing of this route open.
+                for others in (found for one in left for found in self._matches(host, one)):
+                    if others[0].path != "/" and (route.service, route.port, "") in _ends(others):
+                        yield others
+        if any(map(steps_up, paths)) and any(
+            _ends(self.find(host, one) or ()) != _ends(taken) for one in paths
+        ):
+            raise ValueError("leads from one route into another")
+        for one in paths:
+            yield from self._matches(host, one)
+
+    def _matches(self, host: str, path: str) -> Iterator[list[Route]]:
+        """Yield the routes of *path*, also for servers that ignore case or a slash at the end."""
+        twin = path[:-1] if path.endswith("/") else f"{path}/"
+        for one in (path, twin) if self._has_exact else (path,):
+            for routes in self.find(host, one), *(_find(self._folded, host, fold_case(one)) or ()):
+                if routes and (one is path or routes[0].is_exact):
+                    yield routes
+
+
+def _names_of(host: str) -> tuple[str, str, str]:
+    """The hosts of routes that match *host*, the nearest first."""
+    return host, f"*.{host.partition('.')[2]}", ""
+
+
+def _find[T](hosts: Mapping[str, _Paths[T]], host: str, path: str) -> list[T] | None:
+    for name in _names_of(host):
+        if (paths := hosts.get(name)) is not None and (found := paths.find(path)):
             return found
-        for name in f"*.{host.partition('.')[2]}", "":
-            if (paths := hosts.get(name)) is not None and (found := paths.find(path)):
-                return found
-        return None
+    return None
+
+
+def _ends(routes: Iterable[Route]) -> set[tuple[str, int, str]]:
+    """Where *routes* lead: the service, its port, and what is stripped on the way."""
+    return {(one.service, one.port, one.path.rstrip("/") if one.strips else "") for one in routes}
 
 
 class Destination:
@@ -133,7 +177,6 @@ class Destination:
                 self.logins.append(read_logins(secrets.get(name)))
             except ValueError as exc:
                 self.fault = f"the secret {name} with its logins {exc}"
-        self.is_guarded = bool(self.allowed or self.logins or self.fault)
         #: The name of the cookie for sticky sessions, and the backends by its values.
         self.cookie = b""
         self.by_cookie: dict[bytes, Backend] = {}

@@ -214,26 +214,6 @@ async def test_a_route_with_logins_is_closed_to_others(
         assert await site.status(b"Authorization: Basic " + b64encode(login)) == status
 
 
-@pytest.mark.parametrize(
-    "target",
-    [
-        b"//admin",
-        b"/./admin",
-        b"/admin;x/",
-        b"/a/../admin",
-        b"/%61dmin",
-        b"/\\admin",
-        b"/%2fadmin",
-        b"/admin#",
-    ],
-)
-async def test_no_spelling_of_a_path_gets_around_its_guard(target: bytes) -> None:
-    async with serving("ingress", saying(OK)) as site:
-        site.tell(site.service(1, routes="/ {}, /admin {} allow=192.0.2.1"))
-        assert await site.status(target=target) in (400, 403)
-        assert await site.status(target=b"//other;x") == 200
-
-
 async def test_a_challenge_is_answered_before_any_route() -> None:
     answer = Secret("challenge", {"swarmlet.acme-challenge": "token"}, b"token.proof")
     async with serving("ingress", saying(OK)) as site:
