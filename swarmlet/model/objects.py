@@ -716,6 +716,7 @@ class Issuers:
     email: str = ""
     roots: str = ""  # PEM: CAs that the directory's own HTTPS may have, besides the host's
     swarm_ca: bool = False
+    domains: tuple[str, ...] = ()  # that the next root of the swarm's CA is to permit
 
     @property
     def has_any(self) -> bool:
@@ -750,12 +751,15 @@ class IssuerKey:
 
     table: ClassVar[Table] = Table.ISSUER_KEY
 
-    id: str  # which of the two
+    id: str  # which of those in issuers.py
     key: bytes = field(repr=False)  # PEM
     certificate: bytes = b""  # the CA's root, PEM
     version: int = 0
     created_at: float = 0.0
     updated_at: float = 0.0
+    #: Of a root that is being replaced: its certificate by the new root, and until when it signs.
+    cross_signed: bytes = b""
+    valid_until: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
