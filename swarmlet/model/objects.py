@@ -71,6 +71,7 @@ class Table(enum.StrEnum):
     FLEET_SITE = "fleet_site"
     FLEET_REVISION = "fleet_revision"
     ROLLOUT = "rollout"
+    FLEET_TOKEN = "fleet_token"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -94,6 +95,7 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.FLEET_SITE: 25,
     Table.FLEET_REVISION: 25,
     Table.ROLLOUT: 25,
+    Table.FLEET_TOKEN: 26,
 }
 
 
@@ -876,6 +878,31 @@ class FleetSite:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FleetToken:
+    """A join token of this hub that fixes a site's name or labels, or has a number of uses."""
+
+    table: ClassVar[Table] = Table.FLEET_TOKEN
+
+    id: str  # a hash of its secret
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    expires_at: float = 0.0
+    site: str = ""  # "": any name
+    labels: Mapping[str, str] = frozendict()
+    uses_max: int = 0  # 0: any number
+    uses: int = 0
+
+    @property
+    def short_id(self) -> str:
+        return self.id[:8]
+
+    @property
+    def is_used_up(self) -> bool:
+        return 0 < self.uses_max <= self.uses
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class FleetRevision:
     """A Compose project that the hub gives to sites (manager/rollouts.py), or a release of
     swarmlet (manager/siteupgrades.py)."""
@@ -1069,6 +1096,8 @@ class FollowedStack:
     rejected: tuple[str, ...] = ()  # IDs that are not tried again
     error: str = ""  # why the last of those was rejected
     images: tuple[str, ...] = ()  # fetched for a deployment that waits for its window
+    grants: tuple[str, ...] = ()  # KIND=NAME of what it may use and has not created
+    grants_from: str = "services"  # where its first grants are still to come from (stacks.py)
 
 
 class UpgradePhase(enum.StrEnum):
@@ -1142,6 +1171,7 @@ Object: TypeAlias = (
     | Alert
     | Fleet
     | FleetSite
+    | FleetToken
     | FleetRevision
     | Rollout
     | Upgrade
