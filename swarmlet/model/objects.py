@@ -696,6 +696,16 @@ class ReplicatedVolume:
     stale_since: Mapping[NodeId, float] = frozendict()  # when copies left *in_sync*
     cluster_epoch: int = 0  # differs from the cluster's after a recovery, which may lose changes
     held_by: str = ""  # the id of a conversion that copies its files; no task runs meanwhile
+    #: The managers and all of *nodes* know generations (storage/generations.py), and cannot be
+    #: rolled back to a release that does not.
+    has_generations: bool = False
+    #: Every copy in sync has reached it. One that has not was restored from an older disk image.
+    generation: tuple[int, int, int] = (0, 0, 0)
+    forced_epoch: int = 0  # the last one that began with `volume promote`
+    #: These nodes set their copies aside, because those may have what that promotion gave up.
+    displaced: tuple[NodeId, ...] = ()
+    #: An inconsistent copy was promoted in this epoch, so its file system is checked in full.
+    inconsistent_epoch: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

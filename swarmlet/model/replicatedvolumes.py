@@ -111,6 +111,19 @@ class Proposal:
     formatted: bool = False  # the file system was created and flushed
     #: The writer has unmounted and flushed the volume, so that `next_writer` can take over.
     released: bool = False
+    generation: tuple[int, int, int] | None = None  # that all copies in sync have reached
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FileSystemReport:
+    """What the writer finds in the mounted file system."""
+
+    size: int = 0  # of the volume that it fills; 0 until that is known
+    space_percent: int = 0  # used, of what files can have
+    inode_percent: int = 0
+    #: The size to which it could not grow, and why not.
+    failed_size: int = 0
+    growth_error: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,6 +141,13 @@ class CopyReport:
     progress: Mapping[NodeId, int] = frozendict()  # per cent, of the copies that are catching up
     #: By every node: the copy was opened, and is neither new nor half built. It may be stale.
     is_whole: bool = False
+    #: It has begun to catch up and has not finished, so it mixes old and new blocks.
+    is_inconsistent: bool = False
+    #: It lacks writes that it once had: its disk was restored from an older image.
+    is_outdated: bool = False
+    damaged_blocks: int = 0  # that cannot be read now
+    repaired_blocks: int = 0  # that were found damaged lately, and are sound again
+    file_system: FileSystemReport | None = None  # by the writer, while it is mounted
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,3 +157,5 @@ class StorageReport:
     copies: tuple[CopyReport, ...] = ()
     free_bytes: int = 0  # for new copies, after what the existing ones have reserved
     unable: str = ""  # why it cannot hold copies at all, such as "no /dev/fuse"
+    #: The copies that forced promotions have displaced: each directory, with its volume's id.
+    displaced: Mapping[str, str] = frozendict()
