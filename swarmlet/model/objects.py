@@ -161,6 +161,10 @@ class Cluster:
     #: this record was written, and as every node has acknowledged them.
     tunnel_keys_sent: bytes = b""
     tunnel_keys_known: bytes = b""
+    #: Opens a manager's log that is sealed to another machine (manager/autolock.py).
+    recovery_key: bytes = b""
+    recovery_key_holder: str = ""  # who has it outside the swarm: "user", "hub", or "" for nobody
+    seals_managers: bool = False  # each manager's log is sealed to its machine
 
 
 class NodeState(enum.StrEnum):
@@ -885,6 +889,7 @@ class FleetSite:
     #: For its Compose files. They may be secrets.
     variables: Mapping[str, str] = field(default=frozendict(), repr=False)
     variables_serial: int = 0  # the index of the log at which they were last changed
+    recovery_key: str = field(default="", repr=False)  # of its managers, as `unlock` takes it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
