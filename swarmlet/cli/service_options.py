@@ -308,7 +308,7 @@ LISTED: tuple[Listed, ...] = (
            lambda text: routes.route_key(text),
            "Serve it through the ingress, as HOST:PORT, 'HOST/PATH PORT OPTION…' or "
            "host=HOST,path=PATH,port=PORT,OPTION…. PORT is the container's. The options are "
-           "http, h2c, strip, sticky, allow=SUBNET and auth=SECRET."),
+           "http, h2c, strip, sticky, allow=SUBNET, auth=SECRET and weight=N."),
 )
 
 #: Parts of a spec that say nothing without one field, which the daemon takes for "have none".

@@ -37,6 +37,7 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.errors import Exhausted
+from swarmlet.manager.routing import check_owner
 from swarmlet.manager.updater import UNDER_WAY
 from swarmlet.model import (
     Object,
@@ -286,7 +287,7 @@ def put_spec(
     *update* is the status of the update that this begins, or resumes if one was paused.
 
     Raises:
-        SpecError: a published port is taken, or a network gone.
+        SpecError: a published port or a route is taken, or a network gone.
         Exhausted: no address is left for a virtual one.
     """
     if spec.is_job:
@@ -296,6 +297,7 @@ def put_spec(
         or spec.endpoint != service.spec.endpoint
         or _runs_again(spec, service.spec)
     )
+    check_owner(draft.state, spec)
     ports = allocator.ports(spec, service)
     version = _version_of(draft.state, service, spec, ports) if replaces else service.spec_version
     is_forced = spec.task.force_update != service.spec.task.force_update
@@ -333,6 +335,7 @@ def put_size(draft: Draft, service: Service, spec: ServiceSpec, now: float) -> S
     No user has asked for that: a paused update stays so, and a rollback goes back to the same
     version as before, at the new size.
     """
+    check_owner(draft.state, spec)
     previous = service.previous_spec
     changed = dataclasses.replace(
         service,

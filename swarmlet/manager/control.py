@@ -195,6 +195,7 @@ class Control:
             wanted = networks.with_ids(state, spec)
             secrets.check_references(state, wanted)
             routing.check_label(wanted)
+            routing.check_owner(state, wanted)
             allocator = self._allocator(state)
             networks.see_to_ingress(state, draft, wanted, allocator, self._leadership)
             now = self._leadership.now()
@@ -217,6 +218,7 @@ class Control:
         await self._prepare_ingress(spec)
         service = await self._write(write)
         self.warnings += [fault.advice for fault in port_faults(self.view, service, ())]
+        self.warnings += routing.route_warnings(self.view.state, spec)
         logger.info("service created id=%s name=%s", service.id, spec.name)
         return service
 
@@ -287,6 +289,8 @@ class Control:
         changed = await self._write(write, bytes_max=STEP_BYTES_MAX)
         if not known or changed.ports != known.ports:
             self.warnings += [fault.advice for fault in port_faults(self.view, changed, ())]
+        if changed != known and not autoscaled:
+            self.warnings += routing.route_warnings(self.view.state, changed.spec)
         if known and changed.spec.task.placement != known.spec.task.placement:
             self.warnings += bindings.placement_warnings(self.view, changed)
         if changed != known:

@@ -30,7 +30,9 @@ from swarmlet.model import (
     UpgradePhase,
 )
 from swarmlet.model.objects import SINCE
+from swarmlet.model.proxies import INGRESS, runs_on
 from swarmlet.model.replicatedvolumes import asks_for_copies, named_mounts
+from swarmlet.model.routes import LABEL, valid_routes
 from swarmlet.model.secretenv import is_file, placeholders
 
 #: The level of 0.2.0, the oldest release whose nodes work beside ours.
@@ -81,6 +83,12 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         require(state, RELEASE_1_0, "secrets as variables")
     if any(asks_for_copies(mount.driver_options) for mount in named_mounts(spec.task)):
         require(state, RELEASE_1_0, "replicated volumes")
+    if any(route.weight is not None for route in valid_routes(spec.labels.get(LABEL, ""))):
+        require(state, RELEASE_1_1, "routes with a weight")
+        ingress = state.find(Table.PROXY, INGRESS)
+        for node in state.nodes.values():  # an older ingress would drop all routes of the service
+            if runs_on(ingress, node) and node.facts.schema < RELEASE_1_1:
+                raise BadRequest(f"the ingress on {_name(node)} does not know weight=; upgrade it")
 
 
 def check_settings(state: ClusterState, spec: ClusterSpec) -> None:

@@ -33,6 +33,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.issuers import ACME, SWARM_CA
 from swarmlet.model.proxies import INGRESS, listeners_of
+from swarmlet.model.routeclaims import Labels, check_claims, contested
 from swarmlet.model.routes import (
     CHALLENGE,
     FUNCTION,
@@ -42,6 +43,7 @@ from swarmlet.model.routes import (
     is_routed,
     valid_routes,
 )
+from swarmlet.streams.addresses import is_loopback
 
 #: The tables that proxy_secrets() reads, besides the services and the settings.
 SECRET_TABLES = Table.SECRET, Table.CERTIFICATE
@@ -66,6 +68,41 @@ def check_label(spec: ServiceSpec, old: Service | None = None) -> None:
     label = spec.labels.get(LABEL, "")
     if old is None or label != old.spec.labels.get(LABEL, ""):
         check_routes(label)
+
+
+def check_owner(state: ClusterState, spec: ServiceSpec) -> None:
+    """Refuse a route whose host and path belong to somebody else. Raises SpecError."""
+    if LABEL in spec.labels:
+        check_claims(route_labels(state), spec.name, spec.labels)
+
+
+def route_labels(state: ClusterState) -> dict[str, Labels]:
+    """The labels of the services that have routes, by name."""
+    specs = (service.spec for service in state.services.values())
+    return {spec.name: spec.labels for spec in specs if LABEL in spec.labels}
+
+
+def route_warnings(state: ClusterState, spec: ServiceSpec) -> list[str]:
+    """Say where the routes of *spec* will not do what they seem to."""
+    if not (routes := valid_routes(spec.labels.get(LABEL, ""))):
+        return []
+    warnings = [
+        f"{' and '.join(owners)} share the route {place}, and not all of them have a weight="
+        for place, owners in contested(route_labels(state) | {spec.name: spec.labels})
+        if any(route.place == place for route in routes)
+    ]
+    published = {
+        port.target
+        for port in spec.endpoint.ports
+        if port.protocol is Protocol.TCP and not (port.ip and is_loopback(port.ip))
+    }
+    is_on_host = spec.task.network_mode == HOST_NETWORK
+    how = "is on the host's network" if is_on_host else "is also published"
+    return warnings + [
+        f"service {spec.name}: port {port} {how}, where auth= and allow= do not guard it"
+        for port in sorted({route.port for route in routes if route.is_guarded})
+        if is_on_host or port in published
+    ]
 
 
 def routed_services(state: ClusterState) -> list[Service]:

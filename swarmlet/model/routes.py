@@ -10,6 +10,7 @@ A path is the beginning of those that are meant, up to a slash, or with = in fro
     sticky         keep a client with one task, by a cookie
     allow=SUBNET   refuse clients from elsewhere; it may be given several times
     auth=SECRET    ask for one of the logins in that secret, which has a USER:PASSWORD on each line
+    weight=N       its service's share of the requests, among those with the same host and path
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from ipaddress import ip_network
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.util.numerals import is_number
@@ -39,18 +40,20 @@ ISSUED = "swarmlet.issued"
 
 #: The options that take no value, and the keys of a route's long form.
 SWITCHES = "http", "h2c", "strip", "sticky"
-PARTS = "host", "path", "port", "exact", *SWITCHES, "allow", "auth"
+PARTS = "host", "path", "port", "exact", *SWITCHES, "allow", "auth", "weight"
+#: The greatest weight, and that of a route without one beside routes that have one.
+WEIGHT_MAX, WEIGHT_DEFAULT = 1000, 100
 
 _ROUTE = re.compile(
     r"(?P<host>(?:\*\.)?[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|)"
     r"(?P<exact>=?)(?P<path>/\S*|)(?:\s+(?P<port>\d{1,5}))?"
-    r"(?P<options>(?:\s+(?:http|h2c|strip|sticky|allow=\S+|auth=\S+))*)"
+    r"(?P<options>(?:\s+(?:http|h2c|strip|sticky|allow=\S+|auth=\S+|weight=\S+))*)"
 )
 #: What the long form's values look like; the others are true or false.
 _VALUES = {"host": r"[^\s,/=]+", "path": r"/[^\s,]*", "port": r"[0-9]{1,5}"}
-_VALUES |= {"allow": r"[^\s,]+", "auth": r"[^\s,]+"}
+_VALUES |= {"allow": r"[^\s,]+", "auth": r"[^\s,]+", "weight": r"[0-9]{1,4}"}
 _EXAMPLES = {"host": "shop.example.com", "path": "/api", "port": "8080"}
-_EXAMPLES |= {"allow": "192.168.1.0/24", "auth": "the name of a secret"}
+_EXAMPLES |= {"allow": "192.168.1.0/24", "auth": "the name of a secret", "weight": "10"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,12 +69,19 @@ class Route:
     is_sticky: bool = False
     allowed: tuple[str, ...] = ()  # subnets; without any, all clients are
     logins: str = ""  # the name of a secret
+    weight: int | None = None
 
     @property
     def rank(self) -> tuple[bool, bool, bool, int]:
         """The greatest is meant, as with Kubernetes: the nearest host, then the longest path."""
         length = len(unquote(self.path))
         return bool(self.host), not self.host.startswith("*."), self.is_exact, length
+
+    @property
+    def place(self) -> str:
+        """The host and the path, which are the same for all routes that take the same requests."""
+        path = quote(unquote(self.path), "/:@")
+        return f"{self.host}={path}" if self.is_exact else self.host + path.rstrip("/") or "/"
 
     @property
     def is_guarded(self) -> bool:
@@ -86,6 +96,7 @@ class Route:
             *(word for word, is_set in flags.items() if is_set),
             *(f"allow={subnet}" for subnet in self.allowed),
             *([f"auth={self.logins}"] if self.logins else []),
+            *([f"weight={self.weight}"] if self.weight is not None else []),
         ]
 
 
@@ -126,7 +137,7 @@ def route_of_parts(parts: Iterable[tuple[str, str]]) -> str:
             )
         if key != "allow":
             given[key] = value
-        if key in ("allow", "auth"):
+        if key in ("allow", "auth", "weight"):
             options.append(f"{key}={value}")
         elif key in SWITCHES and value.lower() == "true":
             options.append(key)
@@ -159,10 +170,10 @@ def from_url_form(text: str) -> str:
     return f"{url[1] + (url[3] or '') or '/'} {url[2]}{text[url.end() :]}" if url else text
 
 
-def route_key(text: str) -> object:
+def route_key(text: str) -> str:
     """Two routes with the same key take the same requests."""
     for route in valid_routes(text):
-        return route.host, route.is_exact, route.path if route.is_exact else route.path.rstrip("/")
+        return route.place
     return text
 
 
@@ -178,7 +189,7 @@ def _read_route(service: str, text: str) -> Route:
         raise SpecError(
             LABEL,
             f"{text[:80]!r} is not a route; write for example shop.example.com/api 8080, "
-            f"and behind that any of {', '.join(SWITCHES)}, allow=SUBNET, auth=SECRET",
+            f"and behind that any of {', '.join(SWITCHES)}, allow=SUBNET, auth=SECRET, weight=N",
         )
     path = match["path"] or "/"
     if path.endswith("/*") and not match["exact"]:
@@ -188,6 +199,11 @@ def _read_route(service: str, text: str) -> Route:
     allowed = tuple(word.removeprefix("allow=") for word in options if word.startswith("allow="))
     if len(logins) > 1:
         raise SpecError(LABEL, f"{text[:80]!r} names several secrets; put all logins into one")
+    weights = [word.removeprefix("weight=") for word in options if word.startswith("weight=")]
+    if weights and not (
+        re.fullmatch(_VALUES["weight"], " ".join(weights)) and int(weights[0]) <= WEIGHT_MAX
+    ):
+        raise SpecError(LABEL, f"{text[:80]!r} must have one weight, from 0 to {WEIGHT_MAX}")
     for subnet in allowed:
         try:
             ip_network(subnet, strict=False)
@@ -205,6 +221,7 @@ def _read_route(service: str, text: str) -> Route:
         is_sticky="sticky" in options,
         allowed=allowed,
         logins=logins[0] if logins else "",
+        weight=int(weights[0]) if weights else None,
     )
 
 

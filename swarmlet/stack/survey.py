@@ -12,6 +12,7 @@ from typing import Any
 
 from swarmlet.client.sync import Client, Refused
 from swarmlet.fields.errors import SpecError
+from swarmlet.model.routeclaims import check_claims
 from swarmlet.model.routes import LABEL as ROUTES
 from swarmlet.stack.checks import DeployError
 from swarmlet.stack.compose.translate import Stack
@@ -196,7 +197,21 @@ def survey_manifests(
             note(line)
         has_routes = any(ROUTES in spec["Labels"] for spec in stack.services.values())
         found.append(Namespace(wanted, changes, has_routes))
+    if len(found) > 1:
+        _check_routes_across([one.stack for one in found], specs)
     return found
+
+
+def _check_routes_across(stacks: Iterable[Stack], present: Mapping[str, Any]) -> None:
+    """The leader checks each namespace without the routes that the earlier ones will bring."""
+    services = {name: spec.get("Labels") or {} for name, spec in present.items()}
+    for stack in stacks:
+        for name, spec in stack.services.items():
+            try:
+                check_claims(services, name, spec["Labels"])
+            except SpecError as exc:
+                raise DeployError(f"service {name}: {exc}") from None
+        services |= {name: spec["Labels"] for name, spec in stack.services.items()}
 
 
 def _renewed(stack: Stack, changes: Iterable[Change]) -> list[str]:

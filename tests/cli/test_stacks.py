@@ -734,3 +734,17 @@ def test_variables_of_a_pod_cannot_multiply(
     Path("pod.json").write_text(json.dumps(pod))
     code, _, said = shell.type("swarmlet apply --plan -f pod.json")
     assert (code, len(said.splitlines()), words in said) == (1, 1, True)
+
+
+def test_two_namespaces_with_one_route_are_refused_before_the_first_is_applied(
+    shell: Shell,
+) -> None:
+    files = [
+        one.replace("metadata: {name", f"metadata: {{namespace: {namespace}, name", 1)
+        for namespace in ("prod", "staging")
+        for one in (OWN, PAGE)
+    ]
+    Path("a.yaml").write_text("\n---\n".join(files))
+    code, _, said = shell.type("swarmlet apply -d -f a.yaml")
+    assert (code, "the route a/b belongs to stack prod" in said) == (1, True), said
+    assert shell.type("swarmlet service ls -q")[1] == ""

@@ -11,7 +11,7 @@ import trio
 
 from tests.addons.ingress.pairs import pair
 from tests.e2e.cluster import Swarm, swarm
-from tests.lab import Host, eventually
+from tests.lab import Completed, Host, eventually
 
 pytestmark = pytest.mark.level5
 
@@ -130,6 +130,50 @@ async def test_no_request_is_lost_while_tasks_daemons_and_certificates_change(tm
         assert (await version()).lower() == "https 2"
         await h2.run("swarmlet", "leave")
         assert await helper_of(h2) == ""
+
+
+STACK = """
+services:
+  first: {image: busybox, command: sleep 999, stop_signal: KILL}
+  web:
+    image: busybox
+    command: [sh, -c, "echo NAME > /dev/shm/index.html; exec httpd -f -p 8080 -h /dev/shm"]
+    stop_signal: KILL
+    ports: ["8080:8080"]
+    x-swarmlet: {routes: [shop 8080 WEIGHT, shop/NAME 8080 allow=192.0.2.1]}
+"""
+
+
+async def test_a_route_has_one_owner_unless_it_is_shared_by_weights() -> None:
+    async with swarm(workers=0) as s:
+        run = partial(s.first.run, "swarmlet", check=False)
+
+        async def deploy(name: str, weight: str, *flags: str) -> Completed:
+            text = STACK.replace("NAME", name).replace("WEIGHT", weight)
+            text = text.replace("8080:", "8081:") if name == "canary" else text
+            return await run("stack", "deploy", *flags, "-c", "-", name, stdin=text)
+
+        await run("ingress", "enable")
+        assert "port 8080 is also published" in (await deploy("prod", "", "--plan")).stderr
+        assert "port 8080 is also published" in (await deploy("prod", "", "-d")).stderr
+        taken = "the route shop belongs to stack prod"
+        assert taken in (await deploy("canary", "weight=1")).stderr
+        created = await run("service", "create", "-d", "--route", "SHOP/ 80", "busybox")
+        assert taken in created.stderr
+        listed = await run("service", "ls", "--format", "{{.Name}}")
+        assert listed.stdout.split() == ["prod_first", "prod_web"]
+
+        assert (await deploy("prod", "weight=3", "-d")).code == 0
+        assert (await deploy("canary", "weight=1", "-d")).code == 0
+
+        async def answers() -> list[str]:
+            return sorted([await curl(s, s.first) for _ in range(4)])
+
+        await eventually(answers, until=["canary", "prod", "prod", "prod"].__eq__)
+        shared = "stack canary and stack prod share the route shop"
+        assert shared not in (await run("status")).stdout
+        assert shared in (await deploy("prod", "", "-d")).stderr
+        assert shared in (await run("status")).stdout
 
 
 async def test_a_worker_wakes_a_function_and_what_cannot_work_says_why() -> None:

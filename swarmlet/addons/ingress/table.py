@@ -6,19 +6,16 @@ import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
-from operator import attrgetter
 from urllib.parse import unquote
 
 from swarmlet.addons.ingress.guards import read_logins
 from swarmlet.addons.ingress.readings import fold_case, readings, steps_up, without_prefix
-from swarmlet.addons.proxy.backends import Backend, Balancer
+from swarmlet.addons.proxy.backends import Backend, Balancer, WeightedBalancer
 from swarmlet.addons.proxy.feed import Feed, Service
 from swarmlet.addons.proxy.forwarded import parse_networks
 from swarmlet.fields.errors import SpecError
-from swarmlet.model.routes import Route, read_routes, valid_routes
+from swarmlet.model.routes import WEIGHT_DEFAULT, Route, read_routes, valid_routes
 from swarmlet.util.numerals import is_number
-
-_requests_of = attrgetter("host", "path", "is_exact")
 
 
 @lru_cache(4096)
@@ -77,7 +74,8 @@ class Index:
             same = self._hosts[route.host].at(path, is_exact=route.is_exact)
             if not same:
                 self._folded[route.host].at(fold_case(path), is_exact=route.is_exact).append(same)
-            if not same or same[0].rank == route.rank:
+            is_shared = any(one.weight is not None for one in (route, *same[:1]))
+            if not same or is_shared or same[0].rank == route.rank:
                 same.append(route)
             elif same[0].rank < route.rank:
                 same[:] = [route]
@@ -159,14 +157,20 @@ class Destination:
     ) -> None:
         self.name = routes[0].service
         self.route_of: dict[Backend, Route] = {}
+        shares: list[tuple[int, list[Backend]]] = []
         for route in routes:
+            if route.weight == 0:
+                continue
+            shares.append((route.weight or WEIGHT_DEFAULT, backends := []))
             service = services[route.service]
             old_port = _port_before(route, service.routes_before)
             for task in service.tasks:
                 if task.is_ready:
                     port = old_port if task.is_outdated else route.port
-                    self.route_of[feed.backend(task, port)] = route
-        self.balancer = Balancer(list(self.route_of))
+                    backends.append(feed.backend(task, port))
+            self.route_of |= dict.fromkeys(backends, route)
+        is_weighted = any(route.weight is not None for route in routes)
+        self.balancer = WeightedBalancer(shares) if is_weighted else Balancer(list(self.route_of))
         self.is_plain = any(route.is_plain for route in routes)
         self.allowed = [parse_networks(route.allowed) for route in routes if route.allowed]
         self.logins: list[frozenset[bytes]] = []
@@ -192,5 +196,5 @@ def cookie_value(task: str) -> bytes:
 
 def _port_before(route: Route, label: str) -> int:
     """Return where the tasks listen that were made when the service had the routes in *label*."""
-    ports = [old.port for old in valid_routes(label) if _requests_of(old) == _requests_of(route)]
+    ports = [old.port for old in valid_routes(label) if old.place == route.place]
     return ports[0] if ports and route.port not in ports else route.port

@@ -287,3 +287,36 @@ class Balancer:
             return NOT_READY
         failures = (one.failure for one in self.backends if one.failure)
         return next(failures, "the nodes of its tasks do not answer")
+
+
+class WeightedBalancer(Balancer):
+    """Divides the requests among groups of backends, by nginx's smooth weighted round robin.
+
+    The share of a group without a usable backend goes to the others.
+    """
+
+    __slots__ = "_credits", "_weights"
+
+    def __init__(self, groups: Sequence[tuple[int, Sequence[Backend]]]) -> None:
+        super().__init__([one for _, backends in groups for one in backends])
+        self._weights = {Balancer(backends): weight for weight, backends in groups}
+        self._credits = dict.fromkeys(self._weights, 0)
+
+    def choose(self) -> Backend | None:
+        now, credit = monotonic(), self._credits
+        usable = [
+            group
+            for group in credit
+            if any(not one.is_suspect and now >= one.shunned_until for one in group.backends)
+        ]
+        if not usable:
+            return super().choose()
+        for group in usable:
+            credit[group] += self._weights[group]
+        chosen = max(usable, key=credit.__getitem__)
+        credit[chosen] -= sum(self._weights[group] for group in usable)
+        return chosen.choose()
+
+    @property
+    def failure(self) -> str:
+        return super().failure if self._weights else "its route has the weight 0"

@@ -40,6 +40,7 @@ async def service(call: Call) -> Answer:
     await check_spec(spec)
     levels.check_service(state, spec)
     routing.check_label(spec, current)
+    routing.check_owner(state, spec)
     changing = set(fields.texts("Changing")) - {spec.name}
     staying: dict[str, Service] = {
         id_: one for id_, one in state.services.items() if one.spec.name not in changing
@@ -51,6 +52,7 @@ async def service(call: Call) -> Answer:
     warnings = [] if is_same else await check_mounts(call, spec, current)
     new_volumes = await check_replicated(call, spec, warnings)
     warnings += [one.warning for one in pinned.values() if one.warning]
+    warnings += routing.route_warnings(state, spec)
     defaults, known = {mount.source for mount in new_volumes.values()}, by_name(state)
     sources = {mount.source for mount in named_mounts(spec.task)}
     replicated = sorted(defaults | (sources & {*known, *(current.replicated if current else ())}))

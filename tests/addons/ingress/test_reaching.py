@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from base64 import b64encode
+from collections import Counter
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -15,6 +16,7 @@ import trio
 from trio.testing import memory_stream_pair, wait_all_tasks_blocked
 
 from swarmlet.addons.ingress import proxy
+from swarmlet.addons.proxy.backends import Backend, WeightedBalancer
 from swarmlet.addons.proxy.feed import Secret
 from swarmlet.daemon.proxyfeed import Follower
 from swarmlet.util.waiting import Notifier
@@ -240,3 +242,32 @@ async def test_the_daemon_is_told_the_requests_of_each_service(nursery, monkeypa
         assert follower.counts["web"].seconds > 0
         site.tell()
         await eventually(counted, until={"": [0, 0, 0, 2, 0]}.__eq__)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "accepted"),
+    [
+        ("/function {} weight=3", "/function/ {} weight=1", {1: 9, 2: 3}),
+        ("/function {}", "/function {} weight=20", {1: 10, 2: 2}),
+        ("/function {} weight=0 sticky", "/function {} weight=1", {2: 12}),
+    ],
+)
+async def test_weights_divide_the_requests(old: str, new: str, accepted: dict[int, int]) -> None:
+    async with serving("ingress", saying(OK)) as site:
+        site.tell(site.service(1, routes=old), site.service(2, name="canary", routes=new))
+        assert [await site.status() for _ in range(12)] == [200] * 12
+        assert site.accepted == accepted
+
+
+@pytest.mark.parametrize("ready", [(), (3,)], ids=["none", "does not listen"])
+async def test_the_share_of_a_service_without_tasks_goes_to_the_others(ready: tuple[int]) -> None:
+    async with serving("ingress", saying(OK)) as site:
+        canary = site.service(2, name="canary", routes=f"{ROUTE} weight=1")
+        site.tell(site.service(*ready, routes=f"{ROUTE} weight=1000"), canary)
+        assert [await site.status() for _ in range(3)] == [200] * 3
+
+
+def test_a_share_does_not_depend_on_the_number_of_tasks() -> None:
+    one, *many = (Backend(Mock(), str(number), "", 80) for number in range(4))
+    balancer = WeightedBalancer([(3, [one]), (1, many)])
+    assert Counter(balancer.choose() for _ in range(12)) == {one: 9} | dict.fromkeys(many, 1)

@@ -7,7 +7,7 @@ import pytest
 from swarmlet.addons.ingress.table import Index
 from swarmlet.fields.errors import SpecError
 from swarmlet.model.proxies import parse_listen
-from swarmlet.model.routes import read_routes
+from swarmlet.model.routes import parse_route, read_routes
 
 ROUTES = [
     *read_routes("any", "/ 9000"),
@@ -49,7 +49,7 @@ def test_what_is_no_route_is_refused(text: str) -> None:
 
 
 def test_options_are_read_as_they_are_written() -> None:
-    options = "http h2c strip sticky allow=10.0.0.0/8 allow=::1 auth=staff"
+    options = "http h2c strip sticky allow=10.0.0.0/8 allow=::1 auth=staff weight=0"
     (route,) = read_routes("web", f"shop/api 81 {options}")
     assert (route.port, " ".join(route.options)) == (81, options)
 
@@ -58,6 +58,13 @@ def test_options_are_read_as_they_are_written() -> None:
 def test_a_guard_that_cannot_be_kept_is_refused(options: str) -> None:
     with pytest.raises(SpecError):
         read_routes("web", f"shop 80 {options}")
+
+
+@pytest.mark.parametrize("options", ["weight=-1", "weight=1001", "weight=½", "weight=1 weight=2"])
+def test_a_weight_is_one_small_number(options: str) -> None:
+    with pytest.raises(SpecError, match="must have one weight, from 0 to 1000"):
+        read_routes("web", f"shop 80 {options}")
+    assert parse_route("host=shop,weight=5") == ["shop 80 weight=5"]
 
 
 @pytest.mark.parametrize(("text", "address"), [("80", ""), (":80", ""), ("[::1]:80", "::1")])
