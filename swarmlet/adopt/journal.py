@@ -64,7 +64,9 @@ def update_spec(client: Client, path: str, changed: Callable[[Document], Documen
     """Change the node or service at *path*."""
 
     def send(row: Document) -> None:
-        client.post(f"{path}/update", changed(row["Spec"]), version=row["Version"]["Index"])
+        # The replicas that a service gets here have already run that way under Docker.
+        query = {"version": row["Version"]["Index"], "checkData": "false"}
+        client.post(f"{path}/update", changed(row["Spec"]), **query)
 
     change(client, path, send)
 

@@ -193,7 +193,7 @@ class Takeover:
             reference[f"{kind}ID"] = row["ID"]
         self._undo_by("remove_service", name)
         # A registry may have a newer image under that tag than the one that Docker ran.
-        answer = client.post("/services/create", spec, queryRegistry="false")
+        answer = client.post("/services/create", spec, queryRegistry="false", checkData="false")
         for warning in answer.get("Warnings") or ():
             self._say(warning)
 

@@ -55,6 +55,7 @@ if TYPE_CHECKING:
     from swarmlet.manager.kinds import Delete
     from swarmlet.manager.stacks import Activity
     from swarmlet.manager.view import View
+    from swarmlet.manager.volumeplacement import DataPlan
     from swarmlet.manager.writer import Recorder
     from swarmlet.model.requestcounts import RequestCounts
     from swarmlet.runtime.supervisor import Supervisor
@@ -422,11 +423,12 @@ class Control(Protocol):
         ask_registry: bool = True,
         awaits_images: bool = False,
         new_volumes: Mapping[str, Mount] = frozendict(),
+        data: DataPlan | None = None,
     ) -> Service:
         """Without *ask_registry* the image's tag means what a node of the swarm has, if any.
 
         With *awaits_images* an image that nobody has is not a reason to refuse the service.
-        *new_volumes* are created with it, as the swarm's settings say.
+        *new_volumes* are created with it, as the swarm's settings say. *data* is stored with it.
         """
         ...
 
@@ -444,6 +446,7 @@ class Control(Protocol):
         ask_registry: bool = True,
         awaits_images: bool = False,
         new_volumes: Mapping[str, Mount] = frozendict(),
+        data: DataPlan | None = None,
     ) -> Service:
         """With *rollback* the service returns to its previous spec and *spec* is not looked at.
 

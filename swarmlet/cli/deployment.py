@@ -39,6 +39,12 @@ IMAGE_OPTIONS = (
 )
 deploy_options = add_options(
     *IMAGE_OPTIONS,
+    Option(
+        "--start-empty",
+        metavar="VOLUME",
+        multiple=True,
+        help="Let services start with an empty volume in place of this one, which is kept.",
+    ),
     Option("--atomic", is_flag=True, help="Roll the whole stack back if the deployment fails."),
     Option(
         "--timeout",
@@ -76,7 +82,12 @@ class ShownDeployment:
             else StackWatcher(app.client, quiet=self._quiet, wants_all=True, timeout=timeout),
         )
         self._deployment = Deployment(
-            app.client, stack, changes, hooks, resolve_image=options["resolve_image"]
+            app.client,
+            stack,
+            changes,
+            hooks,
+            resolve_image=options["resolve_image"],
+            start_empty=options.get("start_empty", ()),
         )
 
     def show_plan(self) -> bool:

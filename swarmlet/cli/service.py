@@ -8,7 +8,7 @@ lazy import shlex
 
 from swarmlet.cli.app import App, Failure, Misuse, progress
 from swarmlet.cli.common import for_each, refused
-from swarmlet.cli.declare import Between, argument, command, option, pass_app
+from swarmlet.cli.declare import Between, Option, add_options, argument, command, option, pass_app
 from swarmlet.cli.flags import find, put
 from swarmlet.cli.service_options import (
     CONTAINER,
@@ -36,6 +36,7 @@ lazy from swarmlet.cli.login import auth_header
 lazy from swarmlet.cli.wasm import image_of
 lazy from swarmlet.client.sync import ClientError
 lazy from swarmlet.client.updates import change
+lazy from swarmlet.model import localvolumes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -70,6 +71,27 @@ _no_resolve_image = option(
     is_flag=True,
     help="Do not ask the registry for a newer image of the tag; use the one that the swarm has.",
 )
+_data_options = add_options(
+    Option(
+        "--start-empty",
+        metavar="VOLUME",
+        multiple=True,
+        group="Storage options",
+        help="Start with an empty volume in place of this one, which is kept.",
+    ),
+    Option(
+        "--share-volumes",
+        is_flag=True,
+        group="Storage options",
+        help="Allow several replicas to write to one volume.",
+    ),
+    Option(
+        "--movable-mounts",
+        metavar="TARGET,…",
+        group="Storage options",
+        help="Bind mounts that do not keep the replica on its node, such as /cache; '' for none.",
+    ),
+)
 
 
 @command(options_first=True)
@@ -81,6 +103,7 @@ _no_resolve_image = option(
 @option("--env-file", "env_files", multiple=True, help="Read environment variables from a file.")
 @scalar_options
 @other_options
+@_data_options
 @_registry_auth
 @_no_resolve_image
 @_detach
@@ -114,10 +137,11 @@ def create(
     apply_capabilities(spec, options["cap_add"], options["cap_drop"])
     apply_health(spec, options)
     apply_security(spec, options["security_opt"])
+    _apply_data_labels(spec, options)
     finish(spec)
     add_file_ids(spec, lambda kind, name: _id_of_file(app, kind, name))
     _check_logins(app, options)
-    id_ = _create(app, spec, _resolution(options), _auth_header(spec, options))
+    id_ = _create(app, spec, _query_of(options), _auth_header(spec, options))
     print(id_, flush=True)
     if not detach:
         _watch(app, {id_: options["name"]}, quiet=quiet)
@@ -172,8 +196,26 @@ def _auth_header(spec: dict[str, Any], options: dict[str, Any]) -> dict[str, str
     return auth_header(find(spec, f"{CONTAINER}.Image"))
 
 
-def _resolution(options: dict[str, Any]) -> dict[str, Any]:
-    return {"queryRegistry": "false" if options["no_resolve_image"] else None}
+def _apply_data_labels(spec: dict[str, Any], options: dict[str, Any]) -> None:
+    labels, targets = spec.get("Labels") or {}, options["movable_mounts"]
+    if options["share_volumes"]:
+        spec["Labels"] = labels = {**labels, localvolumes.SHARE_VOLUMES: "true"}
+    if targets:
+        mounts = find(spec, f"{CONTAINER}.Mounts") or ()
+        known = {one["Target"].rstrip("/") for one in mounts if one["Type"] == "bind"}
+        for target in targets.split(","):
+            if target.rstrip("/") not in known:
+                raise Misuse(f"--movable-mounts: no bind mount has the target {target!r}")
+        spec["Labels"] = {**labels, localvolumes.MOVABLE_MOUNTS: targets}
+    elif targets is not None:
+        labels.pop(localvolumes.MOVABLE_MOUNTS, None)
+
+
+def _query_of(options: dict[str, Any]) -> dict[str, Any]:
+    return {
+        "queryRegistry": "false" if options["no_resolve_image"] else None,
+        "startEmpty": ",".join(options["start_empty"]) or None,
+    }
 
 
 def _create(app: App, spec: dict[str, Any], query: dict[str, Any], auth: dict[str, str]) -> str:
@@ -218,6 +260,7 @@ def _with_update_defaults(options: dict[str, Any]) -> dict[str, Any]:
 @change_options
 @scalar_options
 @other_options
+@_data_options
 @option("--force", is_flag=True, help="Replace all tasks even if nothing has changed.")
 @option("--rollback", is_flag=True, help="Undo the last update.")
 @option(
@@ -258,7 +301,7 @@ def update(
             spec = service["Spec"]
             missed = _change_spec(spec, options)
             add_file_ids(spec, lambda kind, name: _id_of_file(app, kind, name))
-            _update(app, service, _resolution(options), headers=_auth_header(spec, options))
+            _update(app, service, _query_of(options), headers=_auth_header(spec, options))
             for flag, value in missed:  # no error, as with Docker: a script may run twice
                 said = f"{flag} {typed.get(value, value)} removed nothing"
                 progress(f"WARNING: {said}: service {spec['Name']} has no such entry")
@@ -304,6 +347,7 @@ def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> list[tuple[st
     apply_capabilities(spec, options["cap_add"], options["cap_drop"])
     apply_health(spec, options)
     apply_security(spec, options["security_opt"])
+    _apply_data_labels(spec, options)
     finish(spec)
     if options["force"]:
         put(spec, "TaskTemplate.ForceUpdate", (find(spec, "TaskTemplate.ForceUpdate") or 0) + 1)
@@ -339,7 +383,7 @@ def _scale_spec(spec: dict[str, Any], replicas: int) -> None:
 def _update(
     app: App,
     current: dict[str, Any],
-    resolution: Mapping[str, Any] | None = None,
+    asked: Mapping[str, Any] | None = None,
     *,
     rollback: bool = False,
     revision: int | None = None,
@@ -347,7 +391,7 @@ def _update(
 ) -> None:
     """A *rollback* must not be tried again: it would undo the update that came first."""
     query = {
-        **(resolution or {}),
+        **(asked or {}),
         "version": current["Version"]["Index"],
         "rollback": (revision or "previous") if rollback else None,
     }

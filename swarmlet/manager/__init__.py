@@ -52,7 +52,7 @@ The map
     orchestration     orchestrator slots jobs updater updateorder losthosts reaper autoscaling
     scheduling        scheduler filters ranking constraints bindings stickynodes imageplatforms
     volumes           replication volumecopies volumeoptions volumerequests; plain ones: volumemoves
-                      volumeconversions
+                      volumeconversions volumeplacement
     allocation        allocator addresses ports subnets hostconflicts encryption
     dispatch          dispatcher sessions assignments assignmentitems assignmentdiffs nodetasks
                       draining imagecopies logretention routing

@@ -74,6 +74,7 @@ from swarmlet.manager.imagepins import (
 from swarmlet.manager.leadership import Leadership, new_gossip_key
 from swarmlet.manager.lookup import check_version, cluster_of, find_row, refuse_taken_name
 from swarmlet.manager.view import View
+from swarmlet.manager.volumeplacement import DataPlan, with_data
 from swarmlet.manager.writer import Recorder, Unchanged, Writer
 from swarmlet.model import (
     Binding,
@@ -180,6 +181,7 @@ class Control:
         ask_registry: bool = True,
         awaits_images: bool = False,
         new_volumes: Mapping[str, Mount] = frozendict(),
+        data: DataPlan | None = None,
     ) -> Service:
         """Create it; its nodes may show *registry_auth* (X-Registry-Auth) to the registry.
 
@@ -211,6 +213,7 @@ class Control:
                 image_at=now,
                 due_at=now if wanted.schedule is not None else 0.0,
             )
+            service = with_data(state, service, data)
             draft.put(service)
             self._see_to_volumes(draft, service, None, new_volumes)
             return service
@@ -236,6 +239,7 @@ class Control:
         ask_registry: bool = True,
         awaits_images: bool = False,
         new_volumes: Mapping[str, Mount] = frozendict(),
+        data: DataPlan | None = None,
     ) -> Service:
         """Replace the spec of *service*; *rollback* goes back to the one before instead.
 
@@ -281,6 +285,7 @@ class Control:
                     raise Unchanged(current)  # stacks are deployed by the minute, onto SD cards
                 draft.put(current)
                 return current
+            current = with_data(state, current, data)
             changed = put_spec(draft, current, wanted, allocator, now, update=update)
             self._see_to_volumes(draft, changed, current.spec, new_volumes)
             return hold_update(draft, changed, lacking)

@@ -37,13 +37,14 @@ from swarmlet.stack.plan import (
     named,
     service_update,
 )
+from swarmlet.stack.renames import predecessors, refusal_text
 from swarmlet.stack.revisions import Recording
 from swarmlet.stack.sidecars import all_containers, given_id, mounts, references
 from swarmlet.stack.survey import Note, has_content, look_around, plan_changes
 from swarmlet.util.records import dataclass
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 #: depends_on: conditions for which the other service has to be there and well first.
 COMPLETED = "service_completed_successfully"
@@ -109,6 +110,7 @@ class Deployment:
     """Takes the result of survey(). Call plan(), or prepare() and then run().
 
     *resolve_image* says when registries are asked for newer images: always, changed or never.
+    *start_empty* are the volumes without whose files its services may start.
     """
 
     def __init__(
@@ -119,6 +121,7 @@ class Deployment:
         hooks: Hooks,
         *,
         resolve_image: str = "always",
+        start_empty: Collection[str] = (),
     ) -> None:
         self._client = client
         self._stack = stack
@@ -135,6 +138,10 @@ class Deployment:
         self._foreseen: list[str] = []
         self._replicated: dict[str, list[str]] = {}  # the volumes of each service that are so
         self._new_images: dict[str, list[str]] = {}
+        self._start_empty = ",".join(start_empty) or None
+        #: By service: the node that the check has found for its volumes, and what else binds it.
+        self._volume_nodes: Mapping[str, str] = {}
+        self._directories: Mapping[str, list[str]] = {}
 
     def plan(self) -> Plan:
         """Check the deployment without changing the swarm."""
@@ -181,6 +188,7 @@ class Deployment:
                     raise DeployError(f"{kind} {name}: {exc}") from None
         for name in in_order(self._stack.waits):
             self._wait_for_dependencies(name)
+            self._prune_predecessors(name)
             try:
                 self._put("service", name, partial(self._put_with_ports, name))
             except Refused as exc:  # for what only the swarm knows, such as a port that is taken
@@ -223,7 +231,38 @@ class Deployment:
             for other, endpoint in earlier.items():
                 for port in shared_ports(spec, endpoint)[:1]:
                     faults.append(f"service {name}: {port} {PORT_TAKEN} {other} of the same file")
-        return faults
+        return faults or self._check_data(present)
+
+    def _check_data(self, present: Present) -> list[str]:
+        """The services are checked together, because those that share a volume need one node."""
+        verbs = {name: self._changes["service", name].verb for name in self._stack.services}
+        specs = [
+            named(self._stack.services[name], present) for name in verbs if verbs[name] != KEEP
+        ]
+        query = {"startEmpty": self._start_empty}
+        answer = ask_leader(self._client, "data", {"Specs": specs}, query=query) if specs else None
+        answer = answer or {}
+        self._volume_nodes = answer.get("Nodes", {})
+        self._directories = answer.get("Directories", {})
+        self._foreseen += answer.get("Warnings", ())
+        renamed = (
+            refusal_text(name, old)
+            for name in verbs
+            for old in (predecessors(self._stack, name, present) if verbs[name] == CREATE else ())
+            if old.is_alike and ("service", old.name) not in self._changes
+        )
+        return [*answer.get("Faults", ()), *renamed]
+
+    def _prune_predecessors(self, name: str) -> None:
+        """Remove first what writes to the volumes of a new service, since it may be its old self.
+
+        A node starts the new tasks only when those of the removed service have ended.
+        """
+        prunes = (one.verb == REMOVE and one.kind == "service" for one in self._changes.values())
+        if self._changes["service", name].verb == CREATE and any(prunes):
+            for old in predecessors(self._stack, name, look_around(self._client, brief=True)):
+                if change := self._changes.pop(("service", old.name), None):
+                    self._remove(change)
 
     def _check_service(
         self, name: str, present: Present, unbuilt: Mapping[str, str], changing: list[str]
@@ -278,8 +317,9 @@ class Deployment:
             if self._changes["service", name].verb != KEEP:
                 images = (container["Image"] for container in all_containers(spec))
                 declared = [path for image in images for path in volumes_of(image)]
-                if volumes := binding_volumes(spec, declared, self._replicated.get(name, ())):
-                    yield f"service {name}: each replica is bound to its node by {volumes}"
+                volumes = binding_volumes(spec, declared, self._replicated.get(name, ()))
+                if data := ", ".join(filter(None, (volumes, *self._directories.get(name, ())))):
+                    yield f"service {name}: each replica is bound to its node by {data}"
 
     def _volumes_of(self, image: str) -> list[str]:
         """The paths that *image* declares with VOLUME; none if this node does not have it yet."""
@@ -390,6 +430,10 @@ class Deployment:
             reference[f"{kind}ID"] = given_id(kind, reference) or client.get(path)["ID"]
         resolves, query, headers = self._resolution(spec)
         headers["Swarmlet-Request"] = secrets.token_hex(16)
+        query |= {
+            "startEmpty": self._start_empty,
+            "volumeNode": self._volume_nodes.get(name) or None,
+        }
         if change.verb == CREATE:
             answer = client.call("POST", "/services/create", spec, query=query, headers=headers)
             self._add_fresh(answer["ID"], name)

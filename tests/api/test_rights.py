@@ -203,6 +203,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "POST /swarmlet/backup/schedule/result",
         "POST /swarmlet/backup/schedule/run",
         "POST /swarmlet/check/config",
+        "POST /swarmlet/check/data",
         "POST /swarmlet/check/network",
         "POST /swarmlet/check/secret",
         "POST /swarmlet/check/service",

@@ -14,6 +14,7 @@ The map (routes.py collects the routes)
     nodevolumes.py      lists and reaches the volumes of other nodes; volumelist.py makes the rows
     stacks.py           the revisions of stacks, and followed stacks; prefetch.py fetches for them
     dryrun.py mountchecks.py    what a change would be refused for
+    datachecks.py volumechanges.py  whether services keep their data through a change
     imagetags.py attachments.py containerlookup.py  what nodes ask of the leader
     upgrade.py          the rolling upgrade of swarmlet itself; upgrader.py takes its steps
     recovery.py         backup, restore, and recovery from a lost quorum

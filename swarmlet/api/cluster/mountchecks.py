@@ -24,7 +24,8 @@ from swarmlet.manager import volumerequests
 from swarmlet.manager.constraints import may_keep
 from swarmlet.manager.errors import BadRequest, ControlError, Unavailable
 from swarmlet.manager.replication import Mounts, by_name
-from swarmlet.manager.view import View, is_wanted
+from swarmlet.manager.view import is_wanted
+from swarmlet.manager.volumeplacement import nodes_text
 from swarmlet.model import (
     NAMESPACE,
     Mount,
@@ -43,8 +44,6 @@ from swarmlet.util.records import dataclass
 ANSWER_SECONDS = 3.0
 ASKED_AT_ONCE = 64
 ANSWER_BYTES_MAX = 1 << 20
-#: Nodes that a message names.
-NAMED_MAX = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +60,7 @@ class Sources:
     missing: Set[str]
     late: Set[str]  # on a disk of /etc/fstab that is not mounted
     volumes: Mapping[str, Volume]
+    has_files: Mapping[str, bool]  # of the volumes and paths that hold data of that node
 
 
 async def check_mounts(call: Call, spec: ServiceSpec, current: Service | None) -> list[str]:
@@ -80,9 +80,9 @@ async def check_mounts(call: Call, spec: ServiceSpec, current: Service | None) -
             id_ for id_, one in answers.items() if _differs(one.volumes.get(name), options)
         ]:
             raise BadRequest(
-                f"volume {name} exists on {_named(view, others)} with other options, and a volume "
-                "cannot be changed; give the new one another name, or remove the service and the "
-                "volume first"
+                f"volume {name} exists on {nodes_text(view, others)} with other options, and a "
+                "volume cannot be changed; give the new one another name, or remove the service "
+                "and the volume first"
             )
     in_use = {
         task.node
@@ -95,8 +95,9 @@ async def check_mounts(call: Call, spec: ServiceSpec, current: Service | None) -
         if not (lacking := [id_ for id_, one in answers.items() if path in one.missing | one.late]):
             continue
         text = (
-            f"bind source path does not exist: {path} is missing on {_named(view, lacking)}; mount "
-            "its disk or create it there, or keep the service to other nodes with a constraint"
+            f"bind source path does not exist: {path} is missing on {nodes_text(view, lacking)}; "
+            "mount its disk or create it there, or keep the service to other nodes with a "
+            "constraint"
         )
         # A task waits for a disk of /etc/fstab, which is only wrong where one runs now.
         may_come = any(path in one.late for one in answers.values())
@@ -131,8 +132,8 @@ async def check_replicated(call: Call, spec: ServiceSpec, warnings: list[str]) -
     found = {n: one for n, one in new.items() if not one.driver_options and one.source not in plain}
     if found and silent:
         raise Unavailable(
-            f"{_named(call.view, silent)} did not say whether it has a volume {min(found)}, which "
-            "would be replaced by a replicated one; try again in a moment"
+            f"{nodes_text(call.view, silent)} did not say whether it has a volume {min(found)}, "
+            "which would be replaced by a replicated one; try again in a moment"
         )
     return found
 
@@ -177,12 +178,6 @@ def _with_options(spec: ServiceSpec, current: Service | None) -> dict[str, Mappi
 def _differs(volume: Volume | None, options: Mapping[str, str]) -> bool:
     """A node gives options to a plain volume while it is empty."""
     return volume is not None and not volume.is_empty and dict(options) != volume.options
-
-
-def _named(view: View, nodes: list[NodeId]) -> str:
-    names = sorted(node_name(view.state.nodes.get(id_), id_) for id_ in nodes)
-    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-    return f"node{'s' * (len(names) > 1)} {', '.join(names[:NAMED_MAX])}{more}"
 
 
 async def ask_nodes(
@@ -232,4 +227,8 @@ def _read_sources(answer: Fields) -> Sources:
     for name, row in listed.items() if isinstance(listed, dict) else ():
         one = Fields(row)
         volumes[name] = Volume(one.text_map("Labels"), one.text_map("Options"), one.flag("IsEmpty"))
-    return Sources(set(answer.texts("Missing")), set(answer.texts("Late")), volumes)
+    told = answer.take("HasFiles")
+    if not isinstance(told, dict):  # an older node
+        told = {name: not volume.is_empty for name, volume in volumes.items()}
+    has_files = {name: value is True for name, value in told.items()}
+    return Sources(set(answer.texts("Missing")), set(answer.texts("Late")), volumes, has_files)

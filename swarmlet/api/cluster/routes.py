@@ -6,6 +6,7 @@ from swarmlet.api.cluster import (
     attachments,
     backupschedule,
     containerlookup,
+    datachecks,
     dryrun,
     floatingips,
     history,
@@ -39,6 +40,7 @@ ROUTES: tuple[Route, ...] = (
     *nodevolumes.ROUTES,
     *replicatedvolumes.ROUTES,
     *dryrun.ROUTES,
+    *datachecks.ROUTES,
     *mountsources.ROUTES,  # only a swarm's leader asks for these
     *tasks.ROUTES,
     *secrets.ROUTES,

@@ -12,6 +12,7 @@ from swarmlet.api.backend import NO_NODE, LocalState
 from swarmlet.api.cluster.replicatedvolumes import describe_all
 from swarmlet.api.convert.node import node_faults, node_name, node_state, write_manager, write_node
 from swarmlet.api.convert.quorum import quorum_risk, spare_managers
+from swarmlet.api.monitoring.data import data_conditions
 from swarmlet.api.monitoring.ingress import ingress_notes
 from swarmlet.api.monitoring.site import Condition, Severity, Site, duration
 from swarmlet.api.monitoring.stacks import stack_conditions
@@ -34,12 +35,12 @@ ALERT_ATTEMPTS = 3
 KINDS = """
     alert-failing backup-failed backup-none backup-overdue ca-rotation certificate fleet-hub
     fleet-link floating-ip ingress-ca job-failed job-missed job-waiting manager-locked
-    manager-unreachable networks-unencrypted no-leader no-swarm node-address node-clock
-    node-disk node-down node-encryption node-error node-ingress node-memory node-shutdown
-    node-tasks node-version port-taken proxy-down quorum-at-risk rollout-halted route-shared
-    service-crash-loop service-replicas service-update service-waiting site-silent site-unwell
-    stack-deploying stack-drift stack-follow stack-followed stack-unfinished upgrade
-    upgrade-halted volume-degraded volume-full volume-unavailable
+    manager-unreachable networks-unencrypted no-leader no-swarm node-address node-clock node-disk
+    node-down node-encryption node-error node-ingress node-memory node-shutdown node-tasks
+    node-version port-taken proxy-down quorum-at-risk rollout-halted route-shared service-crash-loop
+    service-replicas service-unbound service-update service-waiting site-silent site-unwell
+    stack-deploying stack-drift stack-follow stack-followed stack-unfinished upgrade upgrade-halted
+    volume-degraded volume-full volume-replaced volume-split volume-unavailable
 """.split()  # noqa: SIM905 (a list would take a line for each)
 _NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.
@@ -70,6 +71,7 @@ def assess(site: Site) -> list[Condition]:
         found += _nodes(site, view)
         found += _quorum(site, view)
         found += _volumes(view)
+        found += data_conditions(view)
         found += sorted(workload_conditions(view, is_masked=site.is_masked), key=lambda c: c.id)
         found += () if site.is_masked else stack_conditions(site, view)
         found += _proxies(site)

@@ -14,6 +14,7 @@ from typing import Any
 from swarmlet.docker.parsing import device_text, parse_bandwidth, parse_cpus, parse_restart
 from swarmlet.docker.units import parse_size
 from swarmlet.model import OUTSIDE
+from swarmlet.model.localvolumes import MOVABLE_MOUNTS, SHARE_VOLUMES, START_EMPTY
 from swarmlet.stack.compose import routes
 from swarmlet.stack.compose.container import (
     duration,
@@ -184,6 +185,12 @@ OWN = {
 }
 #: In there too: how many tasks of a job run at a time, if not all.
 CONCURRENT = "max_concurrent"
+#: In there too, and kept as labels of the service: what it may do with its data.
+DATA = {
+    "share_volumes": SHARE_VOLUMES,
+    "start_empty": START_EMPTY,
+    "movable_mounts": MOVABLE_MOUNTS,
+}
 #: Of the two checks in there.
 CHECK = ("test", "interval", "timeout", "retries", "start_period")
 #: `autoscale:` in there.
@@ -238,6 +245,7 @@ def write_service(
             spec[field] = _update(deploy.at(key))
     if own := _extension(spot, ports):
         spec["Swarmlet"] = own
+    spec["Labels"] |= _data_labels(spot.at("x-swarmlet"), container)
     routes.add_routes(spec, stack, spot, root.at("secrets"))
     tell_own_name(spot, spec)
     return spec
@@ -537,10 +545,12 @@ def _own_words(spot: Spot) -> dict[str, Any]:
     written: dict[str, Any] = {}
     for key in spot.value or ():
         one = spot.at(key)
-        if key in (CONCURRENT, routes.KEY):
+        if key in (CONCURRENT, routes.KEY, *DATA):
             continue
         if key not in OWN:
-            one.refuse(f"is not known; there are {', '.join((*OWN, CONCURRENT, routes.KEY))}")
+            one.refuse(
+                f"is not known; there are {', '.join((*OWN, CONCURRENT, routes.KEY, *DATA))}"
+            )
         elif key == "schedule":
             written[OWN[key]] = _schedule(one)
         elif key == "autoscale":
@@ -558,6 +568,18 @@ def _own_words(spot: Spot) -> dict[str, Any]:
         else:
             written[OWN[key]] = one.read(parse_bandwidth, 0) if "network" in key else one.text()
     return written
+
+
+def _data_labels(spot: Spot, container: Mapping[str, Any]) -> dict[str, str]:
+    binds = {one["Target"] for one in container.get("Mounts", ()) if one["Type"] == "bind"}
+    for target in spot.at("movable_mounts").texts():
+        if target.rstrip("/") not in {one.rstrip("/") for one in binds}:
+            spot.at("movable_mounts").refuse(f"no bind mount has the target {target!r}")
+    if isinstance(spot.at("start_empty").value, bool):
+        spot.at("start_empty").refuse("must name the old volume, as in start_empty: [data]")
+    values = {key: ",".join(spot.at(key).texts()) for key in ("start_empty", "movable_mounts")}
+    values["share_volumes"] = "true" * spot.at("share_volumes").flag()
+    return {DATA[key]: value for key, value in values.items() if value}
 
 
 def _refuse_others(spot: Spot, known: Collection[str]) -> None:
