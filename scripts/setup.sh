@@ -7,17 +7,17 @@ cd "$root"
 say() { printf '== %s\n' "$*" >&2; }
 die() { printf '%s: %s\n' "${0##*/}" "$*" >&2; exit 1; }
 
+# What our Debian package recommends: the programs that the daemon calls for some features.
+packages_recommended=$(sed -n 's/^Recommends: //p' scripts/packaging/debian/control | tr -d ,)
 # What the daemon, the lab and the tests call. curl is for the scripts. The distribution's Python runs
 # ufw, firewalld and the first release.
-packages_needed="nftables iptables libnftables1 libseccomp2 conntrack iproute2 util-linux procps
-  busybox-static curl ca-certificates python3 python3-venv"
+packages_needed="$packages_recommended nftables iptables libnftables1 libseccomp2 conntrack iproute2 util-linux mount
+  procps busybox-static curl ca-certificates tzdata python3 python3-venv"
 # What some tests hold us to besides: a registry, the tools that others make images with, other
-# runtimes and an init for them, the WireGuard for kernels without one, a compiler for a stand-in,
-# a file system by FUSE, mkfs.ext4, journald, a TPM with the libraries that systemd needs for it, restic, SQLite,
-# PostgreSQL, an ACME CA, Prometheus and a browser.
-packages_of_tests="wireguard-go docker-registry skopeo umoci podman crun runc containerd tini gcc
-  catatonit libc6-dev bindfs e2fsprogs systemd swtpm tpm2-tools restic sqlite3 binutils xz-utils zstd pebble prometheus chromium
-  postgresql"
+# runtimes and an init for them, a compiler for a stand-in, a file system by FUSE, journald, a TPM with the
+# libraries that systemd needs for it, SQLite, PostgreSQL, an ACME CA, Prometheus, a browser, git and OpenSSL.
+packages_of_tests="docker-registry skopeo umoci podman crun runc containerd tini gcc catatonit libc6-dev bindfs
+  systemd swtpm tpm2-tools sqlite3 binutils xz-utils zstd pebble prometheus chromium postgresql git openssl"
 
 # packages NAME...: install those of these Debian packages that are missing.
 packages() {
@@ -184,9 +184,8 @@ clients_environment() {
 
 # dashboard_tools: Node.js 26, and what builds and checks the dashboard's pages; anew when their lock file changed.
 dashboard_tools() {
-  local web=swarmlet/addons/dashboard/web major name
-  major=$(node --version 2>/dev/null | grep -oE '[0-9]+' | head -1)
-  if [ "${major:-0}" -lt 26 ]; then
+  local web=swarmlet/addons/dashboard/web name
+  if ! has_node; then
     from_forge build/node nodejs=26 || die "Node.js 26 is needed to check the dashboard: install it"
     for name in node npm; do ln -sf "$PWD/build/node/bin/$name" "$venv/bin/$name"; done
   fi
@@ -272,10 +271,34 @@ package_parts() {
 # is_new_enough PYTHON
 is_new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; }
 
+# has_node: whether Node.js 26 is here.
+has_node() {
+  local major; major=$(PATH=$root/.venv/bin:$PATH node --version 2>/dev/null | grep -oE '[0-9]+' | head -1)
+  [ "${major:-0}" -ge 26 ]
+}
+
+# has_python [PYTHON]: whether Python 3.15 is here.
+has_python() {
+  local python
+  for python in "$@" python3 python3.15 "$root/.venv/bin/python" "$root/build/python/bin/python3"; do
+    ! is_new_enough "$python" || return 0
+  done
+  return 1
+}
+
+# ask_for WHAT: end with one line, unless micromamba can fetch WHAT, which Debian does not have.
+ask_for() {
+  command -v micromamba >/dev/null ||
+    die "install micromamba, or else $1, where $(id -un)'s PATH finds it, such as in /usr/local/bin"
+}
+
+# require_python: a script calls this first, so that it changes nothing on a machine where it cannot finish.
+require_python() { has_python || ask_for "Python 3.15"; }
+
 # default_python: one of this machine that will do, or else conda-forge's in build/python.
 default_python() {
   local python
-  for python in python3 python3.15 "$root/build/python/bin/python3"; do
+  for python in python3 python3.15 "$root/.venv/bin/python" "$root/build/python/bin/python3"; do
     ! is_new_enough "$python" || { echo "$python"; return; }
   done
   say "making build/python"

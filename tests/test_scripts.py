@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
+import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -17,6 +20,7 @@ from scripts.benchmarks.__main__ import NAMES, question
 from scripts.benchmarks.accounts import account, size_of
 from scripts.benchmarks.report import Report, save
 from scripts.lowest import lowest
+from swarmlet.cli.node_add import ADD_PACKAGES
 from tests.lab import Lab, eventually
 from tests.turns import EVERY_RUN, out_of_turn
 
@@ -230,3 +234,27 @@ def test_the_lowest_versions_are_those_of_the_project_file() -> None:
     """
     assert lowest(text) == ["trio==0.27", "rich==13.7", "pytest==8.3"]
     assert "trio" in lowest((ROOT / "pyproject.toml").read_text())[0]
+
+
+def test_every_way_to_install_adds_what_the_package_recommends() -> None:
+    control = (ROOT / "scripts/packaging/debian/control").read_text()
+    recommended = re.search(r"(?m)^Recommends: (.*)", control)[1].replace(",", "")
+    assert {"wireguard-go", "restic"} <= set(recommended.split())
+    assert f"add {recommended} " in ADD_PACKAGES
+    script = ". scripts/setup.sh; echo $packages_needed"
+    assert recommended in subprocess.check_output(["bash", "-c", script], cwd=ROOT, text=True)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="the scripts ask for root first")
+@pytest.mark.parametrize("name", ["quickstart", "test"])
+def test_a_script_first_asks_for_what_debian_lacks(tmp_path: Path, name: str) -> None:
+    (ROOT / "scripts").copy_into(tmp_path, preserve_metadata=True)
+    (programs := tmp_path / "bin").mkdir()
+    for program in ("date", "dirname", "grep", "head", "id", "sed", "tr"):
+        (programs / program).symlink_to(shutil.which(program))
+    done = subprocess.run(
+        [tmp_path / "scripts" / name], env={"PATH": programs}, capture_output=True
+    )
+    assert done.returncode == 1
+    [line] = (done.stdout + done.stderr).decode().splitlines()
+    assert "install micromamba, or else Python 3.15" in line

@@ -50,15 +50,23 @@ echo "version=$(readlink /opt/swarmlet/current)"
 PATH=/opt/swarmlet/bin:$PATH
 echo "swarm=$(swarmlet info --format '{{.Swarm.LocalNodeState}} {{.Swarm.NodeID}}' 2>/dev/null)"
 """
-ADD_LIBRARIES = """
+#: Installs what our Debian package depends on, and then what it recommends. A machine without
+#: internet can join without the latter, and `doctor` says what it then lacks.
+ADD_PACKAGES = """
 command -v dpkg-query >/dev/null || exit 0
-for name in libnftables1 libseccomp2 ca-certificates tzdata; do
-  [ "$(dpkg-query -Wf '${db:Status-Status}' $name 2>/dev/null)" = installed ] || set -- "$@" $name
-done
-[ $# != 0 ] || exit 0
 export DEBIAN_FRONTEND=noninteractive
-apt-get -qq update
-apt-get -qq -o DPkg::Lock::Timeout=300 install -y "$@"
+add() {
+  missing=
+  for name; do
+    status=$(dpkg-query -Wf '${db:Status-Status}' $name 2>/dev/null)
+    [ "$status" = installed ] || missing="$missing $name"
+  done
+  [ -n "$missing" ] || return 0
+  apt-get -qq update
+  apt-get -qq -o DPkg::Lock::Timeout=300 install -y --no-install-recommends $missing
+}
+add libnftables1 libseccomp2 ca-certificates tzdata || exit
+add e2fsprogs restic wireguard-go || true
 """
 #: Not in /tmp, which may be small or forbid programs.
 STAGE = "/opt/.swarmlet-new"
@@ -192,7 +200,7 @@ class Adder:
             return self._wait_ready(ssh.look()["swarm"].partition(" ")[2])
 
     def _install(self, ssh: Ssh, source: Source, *, is_copied: bool) -> None:
-        ssh.run(ADD_LIBRARIES)
+        ssh.run(ADD_PACKAGES)
         program = SWARMLET
         if not is_copied:
             progress(f"{ssh.target}: copying {source.version} ({len(source.archive) // 10**6} MB)")

@@ -17,18 +17,22 @@ from pathlib import Path
 from swarmlet.setup.netmanagers import DROP_INS
 from tests.lab import kernel
 from tests.lab.host import Completed, Host
+from tests.lab.network import MARK
 from tests.lab.waiting import eventually
 
 PROGRAM = Path("/lib/systemd/systemd")
 CGROUPS = Path("/sys/fs/cgroup")
 #: What a new cpuset needs before a process can join it (cgroup v1, cpusets(7)).
 CPUSET = ("cpuset.cpus", "cpuset.mems")
+#: Debian 13's systemd refuses a machine with cgroup v1 without this.
+ALLOW_CGROUP_V1 = "SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1"
 
 
 @dataclass(frozen=True, slots=True)
 class Systemd:
     host: Host
     pid: int  # of its PID 1, as the host sees it
+    outer_pid: int  # as this process sees it
 
     def enter(self) -> list[str]:
         """What to put before a command of the host so that this systemd is its init."""
@@ -44,30 +48,32 @@ class Systemd:
         return said.stdout.strip()
 
 
-async def boot(host: Host) -> Systemd:
-    """Start systemd in *host* and wait until it answers. It ends with the host."""
+async def boot(host: Host, root: Path | None = None) -> Systemd:
+    """Start systemd in *host* and wait until it answers. It ends with the host.
+
+    With *root* it is the systemd of that root file system, and has a cgroup namespace of its own.
+    """
     units = host.folder / "units"
     units.mkdir(exist_ok=True)
     for name in ("multi-user.target", "sysinit.target", "basic.target", "shutdown.target"):
         (units / name).write_text(f"[Unit]\nDescription=a {name} for the lab\n")
-    aside = shlex.quote(str(host.folder / "proc"))
+    # A lab that is made inside *root* may get this one's number, and must find no trace of it.
+    aside = "/run/proc" if root else shlex.quote(str(host.folder / "proc"))
+    own = f"env -u {MARK} unshare --cgroup" if root else ""
     group = f"{host.cgroup_parent}/init"
-    joins = []
-    for root in kernel.cgroup_roots():
-        make_group(root, group)
-        joins.append(f"echo $$ > {root / group}/cgroup.procs")
     written = [one.path.parent for one in DROP_INS if one.path.parent.is_dir()]  # by `install`
     script = f"""set -e
-    {"; ".join(joins)}
-    {own_cgroup_folder(host.folder / "cgroup")}
+    {join_group(group)}
+    {own_cgroup_folder(host.folder / "cgroup", group if root else "")}
+    mount --bind {shlex.quote(str(units))} {root or ""}/etc/systemd/system
+    {change_root(root) if root else ""}
     mount -t proc proc /proc
     mkdir -p {aside} && mount -t proc proc {aside}
     mount --bind /proc/sys /proc/sys
     mount --bind /proc/sys/net /proc/sys/net
     mount -o remount,ro,bind /proc/sys
-    mount --bind {shlex.quote(str(units))} /etc/systemd/system
-    {"; ".join(f"mount -t tmpfs -o mode=755 tmpfs {folder}" for folder in written)}
-    exec {PROGRAM} --system --unit=multi-user.target --show-status=no
+    {"; ".join(f"mount --mkdir -t tmpfs -o mode=755 tmpfs {folder}" for folder in written)}
+    exec {own} {PROGRAM} --system --unit=multi-user.target --show-status=no {ALLOW_CGROUP_V1}
     """
     environment = {"container": "lab", "SYSTEMD_UNIT_PATH": "/etc/systemd/system"}
     namespaces = ("--pid", "--fork", "--mount", "--propagation", "private")
@@ -76,7 +82,7 @@ async def boot(host: Host) -> Systemd:
             "unshare", *namespaces, "sh", "-c", script, env=environment, stdout=log, stderr=log
         )
     [first] = await eventually(lambda: kernel.children_of(unshare.pid))
-    systemd = Systemd(host, kernel.pid_in(first, host.pid))
+    systemd = Systemd(host, kernel.pid_in(first, host.pid), first)
 
     async def has_booted() -> bool:
         said = await systemd.run("systemctl", "is-active", "multi-user.target", check=False)
@@ -86,24 +92,50 @@ async def boot(host: Host) -> Systemd:
     return systemd
 
 
-def own_cgroup_folder(aside: Path) -> str:
+def join_group(group: str) -> str:
+    """Make the cgroup *group* in every hierarchy, and return commands that move a shell there."""
+    for root in kernel.cgroup_roots():
+        make_group(root, group)
+    return "; ".join(f"echo $$ > {root / group}/cgroup.procs" for root in kernel.cgroup_roots())
+
+
+def change_root(root: Path) -> str:
+    """Commands that make *root* the root file system, with the kernel's files in it."""
+    commands: list[tuple[object, ...]] = [
+        ("mount", "--rbind", root, root),
+        *(("mount", "--mkdir", "--rbind", one, f"{root}{one}") for one in ("/dev", "/sys")),
+        ("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", root / "run"),
+        ("mount", "-t", "proc", "proc", root / "proc"),
+        ("cd", root),
+        ("pivot_root", ".", "mnt"),
+        ("umount", "--lazy", "/mnt"),
+    ]
+    return _script(commands)
+
+
+def own_cgroup_folder(aside: Path, group: str = "") -> str:
     """Commands that show the machine's hierarchies of cgroup v1 in a read-only tmpfs of our own.
 
     systemd would remount the machine's, and mount there each controller that has no hierarchy yet.
     All processes of the machine are then in that hierarchy, and crun fails where it is not mounted.
+    With *group*, only that cgroup of each hierarchy is shown.
     """
     roots = [root for root in kernel.cgroup_roots() if root.parent == CGROUPS]
     if not roots:
-        return ""
+        return f"mount --bind {CGROUPS / group} {CGROUPS}" if group else ""
     links = [one for one in CGROUPS.iterdir() if one.is_symlink() and one.resolve() in roots]
     commands: list[tuple[object, ...]] = [
         ("mount", "--mkdir", "-t", "tmpfs", "-o", "mode=755", "tmpfs", aside),
-        *(("mount", "--mkdir", "--bind", root, aside / root.name) for root in roots),
+        *(("mount", "--mkdir", "--bind", root / group, aside / root.name) for root in roots),
         *(("cp", "--no-dereference", link, aside) for link in links),
         ("mount", "-o", "remount,ro", aside),
         ("umount", "--lazy", CGROUPS),
         ("mount", "--move", aside, CGROUPS),
     ]
+    return _script(commands)
+
+
+def _script(commands: list[tuple[object, ...]]) -> str:
     return "; ".join(shlex.join(map(str, words)) for words in commands)
 
 
