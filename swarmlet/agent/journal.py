@@ -8,7 +8,7 @@ nothing changes.
     item      kind, id -> body    the assignment, and the node's own notes
 
 Bodies are sealed with the node's storage key, bound to their table and id. That key is on the same
-disk, so on a worker an item with a secret is sealed to the machine instead, in a row of the kind
+disk, so an item with a secret is sealed to the machine instead, in a row of the kind
 "machine/<kind>". On other hardware such rows stay shut, and a manager sends those items again. A
 task with a registry login also has an ordinary row without it, so that it still starts there.
 
@@ -79,15 +79,13 @@ class JournalRefused(Exception):
 class Journal:
     """One process has it open at a time; any thread may write."""
 
-    def __init__(
-        self, path: Path, seal: Seal, machine: Seal | None = None, *, to_machine: bool = False
-    ) -> None:
-        """*machine* opens what is sealed to the machine; *to_machine* says that secrets are.
+    def __init__(self, path: Path, seal: Seal, machine: Seal | None = None) -> None:
+        """*machine* seals the secrets, if it is given.
 
         Raises OSError: the disk, or a newer release's file.
         """
         self._machine = machine or seal
-        self._to_machine = to_machine
+        self._to_machine = machine is not None
         self._path = path
         self._seal = seal
         # What a new file is to get if this one turns out damaged.
@@ -198,7 +196,7 @@ class Journal:
         return self._assignment
 
     def _reseal(self, of_machine: Container[ItemKey]) -> None:
-        """Seal again what an older release, or this node in another role, has sealed otherwise."""
+        """Seal again the secrets that 0.2.0, or a manager of 1.0.0, did not seal to the machine."""
         assignment = self._assignment
         puts = {
             key: body

@@ -65,6 +65,10 @@ class Recovery(Protocol):
         """Return the epoch of the swarm that this node takes part in; 0 if that is uncertain."""
         ...
 
+    def recovery_key(self) -> str:
+        """Return the recovery key in this manager's state, or "". Raises Unavailable."""
+        ...
+
     def peers(self) -> Mapping[int, RaftPeer]:
         """The other managers by their servers, while this node leads."""
         ...

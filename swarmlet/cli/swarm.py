@@ -70,6 +70,7 @@ _data_path = option(
     metavar="ADDRESS|INTERFACE",
     help="Address or interface for traffic between containers (default: the advertised one).",
 )
+_KEEP_IT = "Keep it where no manager's disk is, such as a password manager."
 _autolock = option(
     "--autolock",
     bare="true",
@@ -181,6 +182,9 @@ def init(app: App, **options: Any) -> None:
     if options["autolock"] == "true":
         emit("")
         _show_unlock_key(app)
+    elif not options["force_new_cluster"]:
+        emit("")
+        _show_recovery_key(app)
     _tell_encryption(app)
 
 
@@ -415,6 +419,8 @@ def update(app: App, **options: Any) -> None:
     emit("Swarm updated.")
     if options["autolock"] == "true":
         _show_unlock_key(app)
+    elif options["autolock"] == "false":
+        _show_recovery_key(app)
 
 
 def _gossip(current: dict[str, Any], options: dict[str, Any]) -> dict[str, Any]:
@@ -500,7 +506,7 @@ def _show(app: App) -> None:
 @command()
 @pass_app
 def unlock(app: App) -> None:
-    """Unlock this manager after its restart. The key is read from standard input.
+    """Unlock this manager with the unlock key or the recovery key, read from standard input.
 
     swarmlet unlock
     """
@@ -516,25 +522,55 @@ def unlock(app: App) -> None:
 def unlock_key(app: App, rotate: bool, quiet: bool) -> None:
     """Show the key that unlocks managers, or replace it.
 
+    With autolock, a manager needs it after each restart. Without, it is the recovery key: once it
+    has been shown, three or more managers seal their disks to their machines.
+
     swarmlet unlock-key --rotate
     """
-    if rotate:
+    has_autolock = bool(app.client.get("/swarm/unlockkey")["UnlockKey"])
+    if rotate and has_autolock:
         change_swarm(app, rotateManagerUnlockKey=True)
-        if not quiet:
-            emit("A manager that is away now still needs the key before this one.\n")
-    _show_unlock_key(app, quiet=quiet)
+    if has_autolock:
+        _show_unlock_key(app, quiet=quiet)
+    elif not _show_recovery_key(app, quiet=quiet, rotate=rotate):
+        raise Failure("managers need no key before the upgrade is final; see `swarmlet upgrade`")
+    if rotate and not quiet:
+        emit("\nA manager that is away now still has the key before this one.")
+
+
+def _show_recovery_key(app: App, *, quiet: bool = False, rotate: bool = False) -> bool:
+    """Return whether the swarm can have one. It relies on the key only after it was printed."""
+    found = app.client.get("/swarmlet/recovery-key", new=rotate or None)
+    if not (key := found["Key"]):
+        return False
+    if quiet:
+        emit(key)
+    else:
+        emit("With three or more managers, each one's disk opens only on its own machine.")
+        emit("If all of those machines are lost, `swarmlet unlock` needs this recovery key:\n")
+        emit(f"    {key}\n")
+        emit(_KEEP_IT)
+    sys.stdout.flush()
+    try:
+        if found["Holder"] != "user":
+            kept = {"Key": key, "Holder": "user", "Replace": rotate}
+            app.client.call("PUT", "/swarmlet/recovery-key", kept)
+    except ClientError as exc:
+        if not found["Holder"]:  # the hub's key is valid, also without a leader to be told
+            raise Failure(
+                f"that key is not in use; run `swarmlet unlock-key` again: {exc}"
+            ) from exc
+    return True
 
 
 def _show_unlock_key(app: App, *, quiet: bool = False) -> None:
     key = app.client.get("/swarm/unlockkey")["UnlockKey"]
-    if not key:
-        raise Failure("managers need no key: autolock is off; see `swarmlet update --autolock`")
     if quiet:
         emit(key)
         return
     emit("A manager that was restarted waits for `swarmlet unlock` with this key:\n")
     emit(f"    {key}\n")
-    emit("Keep it where no manager's disk is, such as a password manager.")
+    emit(_KEEP_IT)
 
 
 # `swarmlet token`: the standing join tokens of both roles, and tokens with an end.

@@ -26,7 +26,7 @@ The map
     a manager       manager raftlog rafttransport logkeys imagepinning autoscaling backuptimer
                     gitops
                     certifier alerting fleet
-    disasters       backup recovery splitbrain
+    disasters       backup recovery splitbrain unlocking
 
 What always holds
     - Nesting is dependency: what is inside is ended first, and never outlives what it needs.

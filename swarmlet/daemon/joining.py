@@ -74,10 +74,7 @@ ROOM_KIB, MANAGERS_ROOM_KIB = 256, 5 * 1024
 def open_journal(state_dir: Path, vault: Vault) -> Journal:
     """The node's journal, which only the node's own identity opens."""
     key = derive_key(vault.storage_key(), JOURNAL_KEY_PURPOSE)
-    # A manager's log has every secret anyway, and it has to survive the move to another board.
-    own = vault.load()
-    is_worker = own is not None and own.role is not Role.MANAGER
-    return Journal(state_dir / JOURNAL, Seal(key), vault.machine_seal(), to_machine=is_worker)
+    return Journal(state_dir / JOURNAL, Seal(key), vault.machine_seal())
 
 
 async def join_cluster(

@@ -62,7 +62,9 @@ class LogKeyKeeper:
 
     async def _follow(self, cluster: Cluster, replica: Replica) -> None:
         if cluster.log_key > self.number:
-            renew = partial(self._vault.renew_log_key, unlock=cluster.unlock_key or None)
+            seals = cluster.seals_managers
+            unlock = cluster.recovery_key if seals else cluster.unlock_key or None
+            renew = partial(self._vault.renew_log_key, unlock=unlock, to_machine=seals)
             self._held = await trio.to_thread.run_sync(renew, cluster.log_key)
         if not self.changing:
             return

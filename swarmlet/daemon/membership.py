@@ -67,6 +67,7 @@ lazy from swarmlet.daemon.founding import found_cluster
 lazy from swarmlet.daemon.logkeys import keys_for_raft
 lazy from swarmlet.daemon.proxies import end_proxies
 lazy from swarmlet.daemon.recovery import NodeRecovery
+lazy from swarmlet.daemon.unlocking import wait_for_key
 lazy from swarmlet.manager.view import remember
 
 if TYPE_CHECKING:
@@ -165,6 +166,7 @@ class MembershipController:
                     "`swarmlet leave --force` and join again"
                 )
             membership = await follow_settings(membership, self._settings)
+            await trio.to_thread.run_sync(self._vault.open_with_machine)
             async with self._changing:  # it may have to withdraw before it has begun
                 await self._begin(membership, credentials, must_listen=False)
         except (BadState, DamagedIdentity, Locked, OSError) as exc:
@@ -220,6 +222,8 @@ class MembershipController:
             self._role_changed()
         self._error = ""
         self._begun(node, self._node_gone)
+        if node.lock and self._vault.is_sealed:
+            self._nursery.start_soon(self._unlock_with_others, node, self._node_gone)
         logger.info("node started node=%s role=%s address=%s", node.id, node.role, node.address)
         return node
 
@@ -468,14 +472,31 @@ class MembershipController:
 
     async def unlock(self, key: str) -> None:
         """Open this manager's log with the unlock key, and take part again."""
-        if self.node is None or not self.node.lock:
+        if (node := self.node) is None or not node.lock:
             raise Conflicting("swarm is not locked: this node needs no key")
         try:
             await trio.to_thread.run_sync(self._vault.unlock, parse_unlock_key(key))
         except (MistypedKey, Locked) as exc:
             raise BadRequest(f"invalid key: {exc}") from exc
-        await self._restart_node(lambda: None)
-        logger.info("manager unlocked")
+        await self._take_part(node)
+
+    async def _unlock_with_others(self, node: Node, gone: trio.Event) -> None:
+        with self._boundary.contained("unlocking by another manager"):
+            await wait_any([partial(wait_for_key, node, self._vault), gone.wait])
+            if not gone.is_set():
+                await self._take_part(node)
+
+    async def _take_part(self, locked: Node) -> None:
+        """Start again as a manager. A person and another manager may both have brought the key."""
+
+        def seal_again() -> None:
+            try:
+                self._vault.seal_to_this_machine()
+            except OSError as exc:  # a full disk: the next start asks for the key again
+                logger.warning("log not sealed to this machine reason=%s", exc)
+            logger.info("manager unlocked")
+
+        await self._restart_node(seal_again, only=locked)
 
     def _refuse_second(self, what: str) -> None:
         if self.node is not None:
@@ -501,10 +522,15 @@ class MembershipController:
         await self._network.leave()
         await forget_cluster(self._settings, self._vault)
 
-    async def _restart_node(self, work: Callable[[], None]) -> None:
-        """End this node's life, do *work* on its disk, and begin another life. Tasks go on."""
+    async def _restart_node(self, work: Callable[[], None], *, only: Node | None = None) -> None:
+        """End this node's life, do *work* on its disk, and begin another life. Tasks go on.
+
+        With *only*, nothing happens if that life has ended meanwhile.
+        """
         async with self._changing:
             node = self.node
+            if only is not None and node is not only:
+                return
             if node is None:
                 raise Unavailable("this node is not part of a swarm")
             await self._end()

@@ -125,6 +125,10 @@ FLOOR_INTERVAL = 86_400.0
 ADDRESS_LOOK, DOMAIN_LOOK = 1.0, 20.0
 
 LOCKED = "it has been locked since its start: run `swarmlet unlock` on it"
+SEALED = (
+    "its state is sealed to another machine, and it is asking the other managers for the key; if "
+    "none is left, run `swarmlet unlock` on it with the recovery key"
+)
 
 
 def has_proxies(run_dir: Path) -> bool:
@@ -281,8 +285,10 @@ class Node:
         self._superseded = SplitBrainDetector.load(settings.state_dir)
         #: Whether it is to begin again without the log that it kept after a recovery elsewhere.
         self.rejoins = False
-        #: Why its manager waits for `swarmlet unlock` (autolock), which its tasks do not; else "".
-        self.lock = LOCKED if credentials.role is CertificateRole.MANAGER and vault.locked else ""
+        #: Why its manager waits for a key, which its tasks do not; else "".
+        self.lock = ""
+        if credentials.role is CertificateRole.MANAGER and vault.locked:
+            self.lock = SEALED if vault.is_sealed else LOCKED
         if credentials.role is CertificateRole.MANAGER and not self.lock:
             self.manager = self._make_manager()
 

@@ -27,6 +27,7 @@ from swarmlet.daemon.raftlog import cluster_bytes
 from swarmlet.daemon.removal import removed_text
 from swarmlet.daemon.splitbrain import own_epoch
 from swarmlet.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
+from swarmlet.identity import format_unlock_key
 from swarmlet.manager.errors import Conflicting, ControlError, Unavailable
 from swarmlet.model import NodeId, Role
 from swarmlet.streams.addresses import format_address
@@ -92,6 +93,10 @@ class NodeRecovery:
 
     def epoch(self) -> int:
         return own_epoch(self._node) if self._node is not None else 0
+
+    def recovery_key(self) -> str:
+        cluster = self._manager()[1].store.state.cluster
+        return format_unlock_key(cluster.recovery_key) if cluster and cluster.recovery_key else ""
 
     def peers(self) -> Mapping[int, RaftPeer]:
         return raft_peers(self._node.manager if self._node is not None else None)

@@ -56,8 +56,7 @@ class MachineSeal:
     def seal(self, plaintext: bytes, context: bytes) -> bytes:
         """A key of another machine is replaced by a new one. Raises OSError."""
         if (found := self._read()) is None:
-            key = new_key()
-            write_atomically(self._path, _wrap(key))
+            key = new_machine_key(self._path)
             found = self._seal = Seal(derive_key(self._storage_key, key))
         return found.seal(plaintext, context)
 
@@ -68,22 +67,33 @@ class MachineSeal:
         return found.open_untrusted(sealed, context)
 
     def _read(self) -> Seal | None:
-        if self._is_read:
-            return self._seal
+        if not self._is_read and (key := read_machine_key(self._path)) is not None:
+            self._seal = Seal(derive_key(self._storage_key, key))
         self._is_read = True
-        try:
-            stored = self._path.read_bytes()
-            key = _unwrap(stored)
-        except FileNotFoundError:
-            return None
-        except (OSError, BadSeal) as exc:
-            logger.warning("stored secrets do not open on this machine reason=%s", exc)
-            return None
-        self._seal = Seal(derive_key(self._storage_key, key))
-        if not stored.startswith(_TPM) and has_tpm():  # it was switched on, or installed, since
-            with suppress(OSError):
-                write_atomically(self._path, _wrap_by_tpm(key))
         return self._seal
+
+
+def new_machine_key(path: Path) -> bytes:
+    """Make a key, and store it in *path* so that only this machine reads it. Raises OSError."""
+    key = new_key()
+    write_atomically(path, _wrap(key))
+    return key
+
+
+def read_machine_key(path: Path) -> bytes | None:
+    """Return the key in *path*; None if there is none, or it is another machine's."""
+    try:
+        stored = path.read_bytes()
+        key = _unwrap(stored)
+    except FileNotFoundError:
+        return None
+    except (OSError, BadSeal) as exc:
+        logger.warning("stored key does not open on this machine file=%s reason=%s", path, exc)
+        return None
+    if not stored.startswith(_TPM) and has_tpm():  # it was switched on, or installed, since
+        with suppress(OSError):
+            write_atomically(path, _wrap_by_tpm(key))
+    return key
 
 
 def has_tpm() -> bool:

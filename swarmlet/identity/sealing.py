@@ -9,7 +9,8 @@ allows for 2^32 seals of one key; a box that seals ten times a second gets there
 A storage key is never used up by a renewal of the node's certificate: it lies on disk wrapped
 by a key derived from each of the node's private keys. That guards a stray backup of the data
 directory without the identity, nothing more. The key of a manager's log is wrapped likewise, or by
-the unlock key when the cluster locks its managers: then a stolen disk does not tell the state.
+the unlock key when the cluster locks its managers: then a stolen disk does not tell the state. A
+sealed manager's key is wrapped by the recovery key, which is an unlock key, and by its machine's.
 """
 
 from __future__ import annotations
@@ -130,13 +131,19 @@ class WrappedKey:
 
     wraps: tuple[Wrap, ...]
 
-    def opened(self, *, node: KeyPair | None = None, unlock: bytes | None = None) -> bytes:
+    def opened(
+        self,
+        *,
+        node: KeyPair | None = None,
+        unlock: bytes | None = None,
+        machine: bytes | None = None,
+    ) -> bytes:
         """Return the storage key.
 
         Raises:
-            Locked: neither key opens it.
+            Locked: none of the keys opens it.
         """
-        for opener, key in _keys(node, unlock):
+        for opener, key in _keys(node, unlock, machine):
             for wrap in self.wraps:
                 if wrap.opener == opener:
                     try:
@@ -160,14 +167,30 @@ class WrappedKey:
         )
 
     def added(
-        self, storage_key: bytes, *, node: KeyPair | None = None, unlock: bytes | None = None
+        self,
+        storage_key: bytes,
+        *,
+        node: KeyPair | None = None,
+        unlock: bytes | None = None,
+        machine: bytes | None = None,
     ) -> WrappedKey:
-        """Return it with a copy for the keys given; keys that could open it before still can."""
-        new = tuple(
-            Wrap(opener, seal(key, storage_key, _CONTEXT)) for opener, key in _keys(node, unlock)
-        )
-        openers = {wrap.opener for wrap in new}
-        return WrappedKey((*(w for w in self.wraps if w.opener not in openers), *new))
+        """Return it with a copy for the keys given.
+
+        Keys that could open it before still can, except that a *machine* replaces another.
+        """
+        keys = _keys(node, unlock, machine)
+        new = tuple(Wrap(opener, seal(key, storage_key, _CONTEXT)) for opener, key in keys)
+        replaced = (*(wrap.opener for wrap in new), *([_MACHINE] if machine else []))
+        return WrappedKey((*(w for w in self.wraps if not w.opener.startswith(replaced)), *new))
+
+    def opens_with(self, *, unlock: bytes | None, machine: bytes | None) -> bool:
+        openers = {opener for opener, _ in _keys(None, unlock, machine)}
+        return any(wrap.opener in openers for wrap in self.wraps)
+
+    @property
+    def is_sealed(self) -> bool:
+        """Whether a machine's key opens it."""
+        return any(wrap.opener.startswith(_MACHINE) for wrap in self.wraps)
 
     @property
     def locked(self) -> bool:
@@ -201,26 +224,29 @@ class WrappedKey:
                 sealed = base64.b64decode(text, validate=True)
             except ValueError as exc:
                 raise BadSeal("a damaged line in the file of the storage key") from exc
-            if not opener.startswith((_NODE, _UNLOCK)) or len(sealed) != KEY_BYTES + OVERHEAD_BYTES:
+            if not opener.startswith(_OPENERS) or len(sealed) != KEY_BYTES + OVERHEAD_BYTES:
                 raise BadSeal("a line that is not a wrapped key in the file of the storage key")
             wraps.append(Wrap(opener, sealed))
         return cls(tuple(wraps))
 
 
-_NODE, _UNLOCK = "node:", "unlock:"
+_OPENERS = _NODE, _UNLOCK, _MACHINE = "node:", "unlock:", "machine:"
 
 
 def _node(key: KeyPair) -> str:
     return _NODE + hashlib.sha256(key.public_key).hexdigest()[:16]
 
 
-def _keys(node: KeyPair | None, unlock: bytes | None) -> list[tuple[str, bytes]]:
+def _keys(
+    node: KeyPair | None, unlock: bytes | None, machine: bytes | None
+) -> list[tuple[str, bytes]]:
     keys = []
     if node is not None:
         keys.append((_node(node), node.derive(_PURPOSE)))
-    if unlock is not None:
-        opener = _UNLOCK + hashlib.sha256(b"swarmlet opener" + unlock).hexdigest()[:16]
-        keys.append((opener, hashlib.sha256(b"swarmlet unlock" + unlock).digest()))
+    for kind, key in ((_UNLOCK, unlock), (_MACHINE, machine)):
+        if key is not None:
+            opener = kind + hashlib.sha256(b"swarmlet opener" + key).hexdigest()[:16]
+            keys.append((opener, hashlib.sha256(b"swarmlet unlock" + key).digest()))
     return keys
 
 

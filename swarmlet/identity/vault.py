@@ -7,10 +7,12 @@ Sync: a write takes two fsyncs, so call it in a worker thread.
       pending.pem        key of a join or a renewal under way; with a chain once it was issued
       trust.pem          the bundle of roots
       storage.key        the storage key, wrapped (sealing.py)
-      machine.key        the key of a worker's secrets, which only this machine opens (machine.py)
+      machine.key        the key of the tasks' secrets, which only this machine opens (machine.py)
       log-<number>.key   a manager's key for Raft's log and snapshots, wrapped; none: it is derived
                          from the storage key. Two while the newer one takes the older one's place.
-                         With autolock only an unlock key opens them, which is on no disk
+                         With autolock only an unlock key opens them, which is on no disk. On a
+                         sealed manager the recovery key does, and the key in log-machine.key
+      log-machine.key    which only this machine opens
 
     file = "swarmlet <kind> 1" line, contents, "sha256 <hex of all before>" line
 
@@ -41,7 +43,7 @@ from swarmlet.files.trees import remove_all
 from swarmlet.identity.certificates import BadCertificate
 from swarmlet.identity.credentials import Credentials
 from swarmlet.identity.keys import BadKey, KeyPair
-from swarmlet.identity.machine import MachineSeal
+from swarmlet.identity.machine import MachineSeal, new_machine_key, read_machine_key
 from swarmlet.identity.sealing import BadSeal, Locked, WrappedKey, derive_key, new_key
 from swarmlet.identity.trust import TrustBundle, der_of, from_pem_untrusted, pem_of, to_pem
 from swarmlet.util.records import dataclass
@@ -52,6 +54,7 @@ FILE_BYTES_MAX = 256 * 1024
 
 CURRENT, PENDING = "current.pem", "pending.pem"
 TRUST, STORAGE, MACHINE = "trust.pem", "storage.key", "machine.key"
+LOG_MACHINE = "log-machine.key"
 LOG_KEY = re.compile(r"log-(\d{1,9})\.key")
 #: What the first key of the log is derived for.
 _LOG_PURPOSE = b"raft log"
@@ -71,6 +74,7 @@ class Vault:
         # them again, and a change or the removal of them come in threads of their own.
         self._wrapping = threading.RLock()
         self._unlock: bytes | None = None  # never on this disk
+        self._machine: bytes | None = None  # what LOG_MACHINE holds, once it has been opened
         self._is_beginning = False
 
     def begin(self) -> None:
@@ -189,7 +193,7 @@ class Vault:
         """Return what seals data to both this node and this machine. Raises Locked."""
         return MachineSeal(self.folder / MACHINE, self.storage_key())
 
-    # The keys of a manager's log, which only an unlock key may open (autolock):
+    # The keys of a manager's log, which the node's own key may not open (autolock, sealing):
 
     def log_keys(self) -> LogKeys:
         """Return the key that seals Raft's log here, and those that files may still need.
@@ -204,30 +208,58 @@ class Vault:
             current = self._slot(CURRENT)
             node = current.key if current is not None else None
             wrapped = map(self._wrapped, names.values())
-            keys = tuple(key.opened(node=node, unlock=self._unlock) for key in wrapped)
+            keys = tuple(
+                key.opened(node=node, unlock=self._unlock, machine=self._machine) for key in wrapped
+            )
             return LogKeys(max(names), keys)
 
-    def renew_log_key(self, number: int, *, unlock: bytes | None = None) -> LogKeys:
+    def renew_log_key(
+        self, number: int, *, unlock: bytes | None = None, to_machine: bool = False
+    ) -> LogKeys:
         """Make the key *number* of the log, unless it or a newer one is there; return them all.
 
         From then on only the key *unlock* opens them after a start, without it this node's own.
-        The older ones stay until forget_older_log_keys().
+        With *to_machine*, this machine opens them as well as *unlock*. The older ones stay until
+        forget_older_log_keys().
         """
+        assert unlock is not None or not to_machine, "another machine could never open the log"
         with self._wrapping:
             before = self.log_keys()
             if before.number >= number:
                 return before
             current = self._slot(CURRENT)
             node = current.key if current is not None and unlock is None else None
+            machine = self._machine_key() if to_machine else None
             names = self._log_key_names()
             # The older ones first: wherever the power is cut, one key opens all that are there.
             for name, key in zip(names.values() or ["log-0.key"], before.keys, strict=True):
                 wrapped = self._wrapped(name) if names else WrappedKey(())
-                self._write(name, wrapped.added(key, node=node, unlock=unlock).to_text())
+                wrapped = wrapped.added(key, node=node, unlock=unlock, machine=machine)
+                self._write(name, wrapped.to_text())
             self._unlock = unlock  # now: if the next write fails, nothing else may open them
-            newest = WrappedKey(()).added(new_key(), node=node, unlock=unlock)
+            newest = WrappedKey(()).added(new_key(), node=node, unlock=unlock, machine=machine)
             self._write(f"log-{number}.key", newest.to_text())
             return self.log_keys()
+
+    def open_with_machine(self) -> None:
+        """Let this machine open a sealed log, if it is the one. A TPM can take seconds."""
+        with self._wrapping:
+            if self._machine is None and self.is_sealed:
+                self._machine = read_machine_key(self.folder / LOG_MACHINE)
+
+    def seal_to_this_machine(self) -> None:
+        """After unlock(), seal the log to this machine in place of another. Raises OSError."""
+        with self._wrapping:
+            if not self.is_sealed:
+                return
+            keys, machine = self.log_keys().keys, self._machine_key()
+            for name, key in zip(self._log_key_names().values(), keys, strict=True):
+                self._write(name, self._wrapped(name).added(key, machine=machine).to_text())
+
+    def _machine_key(self) -> bytes:
+        if self._machine is None:
+            self._machine = new_machine_key(self.folder / LOG_MACHINE)
+        return self._machine
 
     def forget_older_log_keys(self) -> None:
         """Keep the newest key of the log only: nothing is left that needs another one."""
@@ -237,14 +269,24 @@ class Vault:
     def forget_log_keys(self) -> None:
         """Keep none: this node has no log."""
         with self._wrapping:
-            self._remove(self._log_key_names().values())
+            self._remove([*self._log_key_names().values(), LOG_MACHINE])
+            self._machine = None
+
+    @property
+    def is_sealed(self) -> bool:
+        """Whether the newest key of the log is sealed to a machine, this one or another."""
+        with self._wrapping:
+            newest = next(iter(self._log_key_names().values()), None)
+            return newest is not None and self._wrapped(newest).is_sealed
 
     @property
     def locked(self) -> bool:
         """Whether the log waits for unlock()."""
         with self._wrapping:
-            names = self._log_key_names().values()
-            return self._unlock is None and any(self._wrapped(name).locked for name in names)
+            return any(
+                key.locked and not key.opens_with(unlock=self._unlock, machine=self._machine)
+                for key in map(self._wrapped, self._log_key_names().values())
+            )
 
     def unlock(self, key: bytes) -> None:
         """Let the unlock key *key* open the log for as long as this process lives.
@@ -264,8 +306,8 @@ class Vault:
         """Forget who this node is: what was sealed with its storage key stays shut for ever."""
         with self._wrapping:
             self._is_beginning = False
-            self._remove([*self._wrapped_names(), MACHINE, PENDING, CURRENT, TRUST])
-            self._unlock = None
+            self._remove([*self._wrapped_names(), MACHINE, LOG_MACHINE, PENDING, CURRENT, TRUST])
+            self._unlock = self._machine = None
 
     # Slots:
 

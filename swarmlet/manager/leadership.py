@@ -24,6 +24,7 @@ from swarmlet.cluster.session import in_pieces
 from swarmlet.cluster.state import STEP_BYTES_MAX, ClusterState, Draft
 from swarmlet.cluster.store import ChangeConflict, NotLeader, OutcomeUnknown, Store
 from swarmlet.manager import (
+    autolock,
     bindings,
     encryption,
     gossipkeys,
@@ -192,6 +193,7 @@ class Leadership:
                     self._preset.next_step,
                     rootrotation.next_step,
                     levels.next_step,
+                    autolock.next_step,
                 ):
                     wake_at = min(wake_at, await self._take_step(next_step, began) or wake_at)
             except (ChangeConflict, OutcomeUnknown) as exc:

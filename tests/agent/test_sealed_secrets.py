@@ -48,9 +48,9 @@ def board(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return serial
 
 
-def start(folder: Path, *, worker: bool = True, store: bool = False) -> Assignment:
-    seal = MachineSeal(folder / "machine.key", KEY)
-    with closing(Journal(folder / "agent.db", Seal(KEY), seal, to_machine=worker)) as journal:
+def start(folder: Path, *, sealed: bool = True, store: bool = False) -> Assignment:
+    seal = MachineSeal(folder / "machine.key", KEY) if sealed else None
+    with closing(Journal(folder / "agent.db", Seal(KEY), seal)) as journal:
         found = journal.load_assignment()
         if store:
             journal.store_assignment(load(1, 1, ITEMS), Difference(ITEMS, frozenset()))
@@ -71,15 +71,14 @@ def test_another_board_has_all_but_secrets_and_logins_until_it_is_told(tmp_path,
     assert start(tmp_path).items == ITEMS
 
 
-def test_what_a_release_or_a_manager_stored_is_sealed_and_back(tmp_path, board):
-    start(tmp_path, worker=False, store=True)  # the rows that the last release writes
+def test_what_an_earlier_release_stored_is_sealed(tmp_path, board):
+    start(tmp_path, sealed=False, store=True)  # the rows that a manager of 1.0.0 writes
     with closing(sqlite3.connect(tmp_path / "agent.db")) as db:
         ((old,),) = db.execute("SELECT body FROM item WHERE kind = 'secret'")
     assert start(tmp_path).items == ITEMS
     assert not any(old in path.read_bytes() for path in tmp_path.glob("agent.db*"))
-    start(tmp_path, worker=False)
     board.write_text("another")
-    assert start(tmp_path, worker=False).items == ITEMS
+    assert SECRET not in start(tmp_path).items
 
 
 @pytest.mark.level4

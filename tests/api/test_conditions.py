@@ -60,7 +60,7 @@ def change_facts(world: World, name: str, **facts: Any) -> None:
 def managers(count: int = 3, *, of: int = 3) -> World:
     world = World(of)
     assert world.state.cluster is not None
-    world.write(replace(world.state.cluster, ca_certificate=ROOT))
+    world.write(replace(world.state.cluster, ca_certificate=ROOT, recovery_key_holder="user"))
     for number in range(1, count + 1):
         world.edit_node(f"n{number}", role=Role.MANAGER, spec=NodeSpec(role=Role.MANAGER))
         change_facts(world, f"n{number}", raft_server=number)
@@ -121,6 +121,12 @@ def test_without_a_leader_a_node_says_what_it_knows() -> None:
         (LocalState.LOCKED, "manager-locked/n1", CRITICAL),
     ):
         only(world, id_, severity, view=None, no_leader="why", here=replace(HERE, state=state))
+
+
+def test_three_managers_are_noted_until_somebody_has_the_recovery_key() -> None:
+    for world, notes in (managers(), {"managers-unsealed": NOTE}), (managers(1, of=1), {}):
+        world.write(replace(world.state.cluster, recovery_key_holder=""))
+        assert found(world) == notes
 
 
 def test_a_reinstalled_host_does_not_share_the_id_of_its_former_self() -> None:

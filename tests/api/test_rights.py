@@ -157,6 +157,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "DELETE /swarmlet/backup/schedule",
         "DELETE /swarmlet/floating-ips/{address}",
         "DELETE /swarmlet/proxies/{name}",
+        "DELETE /swarmlet/recovery-key",
         "DELETE /swarmlet/replicated-volumes/{name}",
         "DELETE /swarmlet/stacks/{name}",
         "DELETE /swarmlet/stacks/{name}/follow",
@@ -177,6 +178,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /swarmlet/history",
         "GET /swarmlet/ingress/ca",
         "GET /swarmlet/proxies/{name}",
+        "GET /swarmlet/recovery-key",
         "GET /swarmlet/stacks",
         "GET /swarmlet/stacks/{name}",
         "GET /swarmlet/stacks/{name}/revisions/{number}",
@@ -241,6 +243,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "POST /swarmlet/users/{name}/update",
         "POST /swarmlet/volume-moves/{step}",
         "PUT /swarmlet/backup/schedule",
+        "PUT /swarmlet/recovery-key",
         "PUT /swarmlet/stacks/{name}/follow",
         "PUT /swarmlet/upgrade/packages/{digest}",
     ]

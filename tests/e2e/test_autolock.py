@@ -1,4 +1,4 @@
-"""Autolock: a manager that is restarted runs its tasks, and takes part once it is unlocked."""
+"""Managers that wait for a key: with autolock, or because they are sealed to another machine."""
 
 from __future__ import annotations
 
@@ -9,26 +9,79 @@ import pytest
 
 from tests.e2e.cluster import swarm
 from tests.e2e.test_recovery import info, managers_in, raft, voters
-from tests.lab import Lab, eventually
+from tests.lab import Host, Lab, eventually
 from tests.pages import is_shown
 
 pytestmark = pytest.mark.level5
+
+
+async def have_log_key(number: int, *hosts: Host) -> None:
+    for host in hosts:
+        await eventually(
+            partial(raft, host),
+            until=lambda state: (state["LogKey"], state["LogKeyChanging"]) == (number, False),
+        )
+
+
+async def power_on(*hosts: Host, new_board: Host | None = None) -> None:
+    if new_board is not None:
+        (new_board.folder / "board").unlink()
+    for host in hosts:
+        await host.boot()
+        await host.start_daemon()
+    for host in hosts:
+        await host.wait_ready()
+
+
+async def test_sealed_managers_need_a_person_only_when_all_of_their_machines_are_lost() -> None:
+    async with swarm(3, 0, image=False) as s:
+        h1, h2, _ = s.hosts
+        key = (await h1.run("swarmlet", "unlock-key", "-q")).stdout
+        await h1.run("swarmlet", "secret", "create", "pw", "-", stdin="precious")
+        await have_log_key(1, *s.hosts)
+        list_secrets = "swarmlet", "secret", "ls"
+
+        # After a power cut h3 stays off, so there is no leader until h2 has given h1 the key.
+        for host in s.hosts:
+            await host.kill()
+        await power_on(h1, new_board=h1)
+        assert (await info(h1))["LocalNodeState"] == "locked"
+        status = await h1.run("swarmlet", "status", check=False)
+        assert "sealed to another machine" in status.stdout
+        await power_on(h2)
+        await eventually(partial(h1.run, "swarmlet", "config", "create", "c", "-", stdin="x"))
+
+        # It is now sealed to its new board, and opens there without the others.
+        await h1.kill()
+        await h2.kill()
+        await power_on(h1)
+        assert (await info(h1))["LocalNodeState"] != "locked"
+
+        # Only one disk is left, in a third machine.
+        await h1.kill()
+        await power_on(h1, new_board=h1)
+        assert (await h1.run(*list_secrets, check=False)).code
+        await h1.run("swarmlet", "unlock", stdin=key)
+        await h1.run("docker", "swarm", "init", "--force-new-cluster")
+        assert "pw" in (await h1.run(*list_secrets)).stdout
+
+        # A single manager is not sealed.
+        await have_log_key(2, h1)
+        await h1.kill()
+        await power_on(h1, new_board=h1)
+        await eventually(partial(h1.run, *list_secrets), until=lambda done: "pw" in done.stdout)
 
 
 @pytest.mark.costly
 async def test_a_locked_manager_runs_its_tasks_and_waits_for_the_key_with_all_else() -> None:
     async with swarm(3, 0) as s:
         h1, h2, h3 = s.hosts
-        await voters(h1, 3)
+        await have_log_key(1, h1)
         await s.create("web", "--constraint", "node.hostname==h3")
         done = await h1.run("swarmlet", "update", "--autolock")
         assert is_shown("security.md", "swarmlet update --autolock", done.stdout), done
         key = (await h1.run("swarmlet", "unlock-key", "-q")).stdout
-        for host in (h2, h3):
-            await eventually(
-                partial(raft, host),
-                until=lambda state: (state["LogKey"], state["LogKeyChanging"]) == (1, False),
-            )
+        await have_log_key(2, h2, h3)  # the first sealed them
 
         await h3.kill()
         await h3.boot()

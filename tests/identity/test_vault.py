@@ -8,6 +8,7 @@ import stat
 import subprocess
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ from swarmlet.identity import (
     NodeCertificate,
     Role,
     Vault,
+    machine,
     new_key,
 )
 from swarmlet.identity.vault import CURRENT, PENDING, STORAGE, TRUST
@@ -473,3 +475,68 @@ def test_keys_that_are_forgotten_during_a_renewal_stay_away(
     beside.join()
     left = [path.name for path in vault.folder.glob("log-*")]
     assert left == (["log-1.key"] if forget == "forget_older_log_keys" else [])
+
+
+@pytest.fixture
+def board(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (serial := tmp_path / "serial").write_text("one board")
+    monkeypatch.setattr(machine, "SERIALS", (str(serial),))
+    monkeypatch.setattr(machine, "TPM_DEVICE", tmp_path / "no tpm")
+    return serial
+
+
+def restarted(vault: Vault) -> Vault:
+    (woken := Vault(vault.folder)).open_with_machine()
+    return woken
+
+
+def test_a_sealed_log_opens_on_its_machine_and_elsewhere_with_the_recovery_key(vault, board):
+    join(vault)
+    recovery = new_key()
+    vault.renew_log_key(1, unlock=recovery, to_machine=True)
+    vault.forget_older_log_keys()
+    keys = vault.log_keys()
+    renew(vault)
+    assert restarted(vault).log_keys() == keys
+
+    board.write_text("another board")
+    moved = restarted(vault)
+    assert moved.locked
+    assert moved.is_sealed
+    with pytest.raises(Locked):
+        moved.log_keys()
+    moved.unlock(recovery)
+    moved.seal_to_this_machine()
+    assert restarted(vault).log_keys() == keys
+    board.write_text("one board")
+    assert restarted(vault).locked, "the machine before opens it no more"
+
+
+def test_autolock_takes_the_log_from_the_machine_and_no_sealing_frees_it(vault, board):
+    join(vault)
+    vault.renew_log_key(1, unlock=new_key(), to_machine=True)
+    vault.renew_log_key(2, unlock=new_key())
+    assert restarted(vault).locked
+    assert not vault.is_sealed
+    vault.renew_log_key(3, unlock=new_key(), to_machine=True)
+    keys = vault.renew_log_key(4)
+    board.write_text("another board")
+    assert restarted(vault).log_keys() == keys
+
+
+@pytest.mark.parametrize("was_sealed", [False, True])
+def test_sealing_cut_anywhere_needs_no_key_on_the_same_machine(tmp_path, board, was_sealed):
+    step, finished = 0, False
+    while not finished:
+        step += 1
+        join(vault := Vault(tmp_path / f"cut-{step}"))
+        if was_sealed:
+            vault.renew_log_key(1, unlock=new_key(), to_machine=True)
+            vault.forget_older_log_keys()
+        (old,) = vault.log_keys().keys
+        with pytest.MonkeyPatch.context() as monkeypatch, suppress(PowerCut):
+            cut_before(step, monkeypatch)
+            vault.renew_log_key(2, unlock=new_key(), to_machine=True)
+            finished = True
+        assert restarted(vault).log_keys().keys[-1] == old
+    assert step > 8

@@ -2,6 +2,7 @@
 
 GET  /swarmlet/epoch      which history of the swarm this node is in; a recovery begins a new one
 GET  /swarmlet/raft       how this manager's server of Raft stands
+GET  /swarmlet/raft/key   the recovery key in its state, for a manager on a new machine
 GET  /swarmlet/recovery   the same, and what the other managers say
 POST /swarmlet/recovery   make this manager the only one; ?force=1 also beside a leader
 """
@@ -67,6 +68,15 @@ async def inspect_raft(call: Call) -> Answer:
     return json_response(write_state(call.node.recovery.state()))
 
 
+async def hand_out_key(call: Call) -> Answer:
+    """It needs no leader: there is none while the manager that asks is needed for a quorum."""
+    peer, here = call.request.peer, call.node.status
+    # Without a leader, a node that is not listed is admitted in the role of its certificate.
+    if peer is not None and all(manager.node != peer.node for manager in here.managers):
+        raise ApiError(403, f"node {peer.node} is not a manager of this swarm")
+    return json_response({"Key": call.node.recovery.recovery_key()})
+
+
 async def survey(call: Call) -> Answer:
     found = await call.node.recovery.survey()
     others = [
@@ -91,6 +101,7 @@ ROUTES = (
     # Public, because the recovered swarm takes the old leader that asks for a worker.
     Route("GET", "/swarmlet/epoch", inspect_epoch, Right.PUBLIC),
     Route("GET", "/swarmlet/raft", inspect_raft, Right.NODE),
+    Route("GET", "/swarmlet/raft/key", hand_out_key, Right.NODE),
     Route("GET", "/swarmlet/recovery", survey, Right.HOST),
     Route("POST", "/swarmlet/recovery", recover, Right.HOST),
 )

@@ -1,10 +1,14 @@
 """/swarm and /swarmlet/tokens: the swarm's settings and its join tokens.
 
 GET  /swarmlet/cluster  what every node may know of the swarm: its record and its counts
+GET  /swarmlet/recovery-key  {"Key", "Holder"}; without a holder, or with ?new=1, the key may be new
+PUT  /swarmlet/recovery-key  {"Key", "Holder", "Replace"}: that key is now kept outside the swarm
+DELETE /swarmlet/recovery-key  the hub keeps it no more
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from swarmlet.agent.validation import check_defaults
@@ -18,7 +22,9 @@ from swarmlet.api.http.rights import Right
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_response
-from swarmlet.manager.autolock import shown_key
+from swarmlet.identity import MistypedKey, format_unlock_key, parse_unlock_key
+from swarmlet.identity.sealing import new_key
+from swarmlet.manager import autolock
 from swarmlet.manager.errors import SpecError, Unavailable
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, Role
@@ -121,8 +127,40 @@ async def update_swarm(call: Call) -> None:
 
 async def unlock_key(call: Call) -> Answer:
     """Also without a leader: there is none while most managers wait for this key."""
-    key = call.control.unlock_key() if call.known is None else shown_key(_cluster(call.known))
+    known = call.known
+    key = call.control.unlock_key() if known is None else autolock.shown_key(_cluster(known))
     return json_response({"UnlockKey": key})
+
+
+async def inspect_recovery_key(call: Call) -> Answer:
+    """A new key is not stored: nothing may depend on it before the caller says that it has it."""
+    cluster = _cluster(call.view)
+    if not autolock.has_recovery_key(cluster):
+        return json_response({"Key": "", "Holder": ""})
+    if cluster.recovery_key and not call.request.query.flag("new"):
+        key, holder = cluster.recovery_key, cluster.recovery_key_holder
+    else:
+        key, holder = new_key(), ""
+    return json_response({"Key": format_unlock_key(key), "Holder": holder})
+
+
+async def keep_recovery_key(call: Call) -> None:
+    fields = Fields(await call.request.body.json())
+    text, holder = fields.text("Key"), fields.text("Holder")
+    replace = fields.flag("Replace")
+    fields.done()
+    if holder not in autolock.HOLDERS:
+        raise SpecError("Holder", "is user, hub or empty")
+    try:
+        key = parse_unlock_key(text)
+    except MistypedKey as exc:
+        raise SpecError("Key", str(exc)) from None
+    keep = partial(autolock.keep_recovery_key, key=key, holder=holder, replace=replace)
+    await call.control.change(keep)
+
+
+async def forget_hub(call: Call) -> None:
+    await call.control.change(autolock.forget_hub)
 
 
 async def inspect_cluster(call: Call) -> Answer:
@@ -150,6 +188,9 @@ ROUTES = (
     Route("GET", "/swarm/unlockkey", unlock_key, Right.MANAGE),
     Route("POST", "/swarm/update", Once(update_swarm), Right.MANAGE),
     Route("GET", "/swarmlet/cluster", inspect_cluster, Right.READ),
+    Route("GET", "/swarmlet/recovery-key", inspect_recovery_key, Right.MANAGE),
+    Route("PUT", "/swarmlet/recovery-key", Once(keep_recovery_key, 204), Right.MANAGE),
+    Route("DELETE", "/swarmlet/recovery-key", Once(forget_hub, 204), Right.MANAGE),
     *TOKEN_ROUTES,
     *gossip.ROUTES,
     *volumes.ROUTES,

@@ -17,7 +17,7 @@ from swarmlet.api.monitoring.ingress import ingress_notes
 from swarmlet.api.monitoring.site import Condition, Severity, Site, duration
 from swarmlet.api.monitoring.stacks import stack_conditions
 from swarmlet.api.monitoring.workloads import workload_conditions
-from swarmlet.manager import certificates, encryption
+from swarmlet.manager import autolock, certificates, encryption
 from swarmlet.manager.rootrotation import is_rotating
 from swarmlet.manager.view import View
 from swarmlet.model import BackupSchedule, Node, NodeId, Proxy, Role, Table, UpgradePhase, backups
@@ -35,12 +35,12 @@ ALERT_ATTEMPTS = 3
 KINDS = """
     alert-failing backup-failed backup-none backup-overdue ca-rotation certificate fleet-hub
     fleet-link floating-ip ingress-ca job-failed job-missed job-waiting manager-locked
-    manager-unreachable networks-unencrypted no-leader no-swarm node-address node-clock node-disk
-    node-down node-encryption node-error node-ingress node-memory node-shutdown node-tasks
-    node-version port-taken proxy-down quorum-at-risk rollout-halted route-shared service-crash-loop
-    service-replicas service-unbound service-update service-waiting site-silent site-unwell
-    stack-deploying stack-drift stack-follow stack-followed stack-unfinished upgrade upgrade-halted
-    volume-degraded volume-full volume-replaced volume-split volume-unavailable
+    manager-unreachable managers-unsealed networks-unencrypted no-leader no-swarm node-address
+    node-clock node-disk node-down node-encryption node-error node-ingress node-memory node-shutdown
+    node-tasks node-version port-taken proxy-down quorum-at-risk rollout-halted route-shared
+    service-crash-loop service-replicas service-unbound service-update service-waiting site-silent
+    site-unwell stack-deploying stack-drift stack-follow stack-followed stack-unfinished upgrade
+    upgrade-halted volume-degraded volume-full volume-replaced volume-split volume-unavailable
 """.split()  # noqa: SIM905 (a list would take a line for each)
 _NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.
@@ -70,6 +70,7 @@ def assess(site: Site) -> list[Condition]:
     else:
         found += _nodes(site, view)
         found += _quorum(site, view)
+        found += () if site.is_masked else _sealing(view)
         found += _volumes(view)
         found += data_conditions(view)
         found += sorted(workload_conditions(view, is_masked=site.is_masked), key=lambda c: c.id)
@@ -108,7 +109,7 @@ def _leader(site: Site) -> Iterator[Condition]:
             "no-swarm", "", WARNING, "this node is not in a swarm", cause, "swarmlet init"
         )
     elif here.state is LocalState.LOCKED:
-        summary, cause = f"manager {here.name} is locked", "it was restarted, and autolock is on"
+        summary, cause = f"manager {here.name} is locked", here.error
         yield Condition("manager-locked", here.name, CRITICAL, summary, cause, "swarmlet unlock")
     elif site.no_leader:
         summary = "the swarm has no leader" if site.view else "this node cannot reach a leader"
@@ -207,6 +208,14 @@ def _quorum(site: Site, view: View) -> Iterator[Condition]:
             " ".join(advice),
             "swarmlet node ls",
         )
+
+
+def _sealing(view: View) -> Iterator[Condition]:
+    cluster = view.state.cluster
+    if cluster is not None and autolock.could_seal(view.state) and not cluster.recovery_key_holder:
+        summary = "a manager's disk opens on any machine, with all secrets"
+        cause = "the disks are sealed only once somebody has been shown the recovery key"
+        yield Condition("managers-unsealed", "", NOTE, summary, cause, "swarmlet unlock-key")
 
 
 def _volumes(view: View) -> Iterator[Condition]:
