@@ -11,6 +11,7 @@ scan/         the packages in an image, and their known vulnerabilities
 gitops/       keeps stacks as a git repository says, and rolls stacks back
 backups/      scheduled backups of the swarm and its volumes, with restic
 alerts/       sends one message of an alert, as JSON or through Apprise
+privileges.py gives up root, for the ingress and the dashboard
 
 They reach the daemon only through its API (swarmlet/client), and import none of its packages.
 """

@@ -3,7 +3,7 @@
 It runs on each manager as a user without rights (daemon/dashboard.py starts it). It can reach only
 the daemon's users.sock, where every request needs a token, so the daemon decides all rights.
 
-    __main__.py   reads the certificate, listens, and gives up root (privileges.py)
+    __main__.py   reads the certificate, listens, and gives up root (addons/privileges.py)
     server.py     decides what a request is for, and refuses those of other origins
     pages.py      the built front end in static/, below /ui/; its sources are in web/
     sessions.py   keeps a browser's token in a cookie and a key                          (pure)

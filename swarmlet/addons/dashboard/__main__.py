@@ -13,10 +13,10 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.addons.dashboard import privileges
+from swarmlet.addons import privileges
 from swarmlet.files.durable import write_atomically
 from swarmlet.files.tlskeys import load_site
-from swarmlet.model.proxies import parse_listen
+from swarmlet.model.proxies import DASHBOARD_UID, parse_listen
 from swarmlet.util.waiting import leaf_of, run_program
 lazy from swarmlet.addons.dashboard import forwarder, server
 
@@ -51,7 +51,7 @@ async def main(argument: str) -> None:
         await _listen(nursery, serve, settings["Listen"], report)
         # Before the next checkpoint, so that no byte of a client is read as root.
         report("")
-        privileges.drop()
+        privileges.drop(DASHBOARD_UID)
         gc.freeze()
 
 

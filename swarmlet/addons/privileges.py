@@ -9,7 +9,6 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from swarmlet.model.proxies import DASHBOARD_UID
 from swarmlet.runtime.syscalls import (
     MNT_DETACH,
     MS_BIND,
@@ -27,13 +26,13 @@ lazy from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 SYSTEM = tuple(map(Path, ("/dev", "/etc", "/lib", "/proc", "/usr")))
 
 
-def drop() -> None:
-    """Become the dashboard's user for good. Raises OSError."""
+def drop(uid: int) -> None:
+    """Become the user and the group *uid* for good. Raises OSError."""
     os.chdir("/")
     prctl(PR_SET_NO_NEW_PRIVS, 1)
     os.setgroups([])
-    os.setresgid(DASHBOARD_UID, DASHBOARD_UID, DASHBOARD_UID)
-    os.setresuid(DASHBOARD_UID, DASHBOARD_UID, DASHBOARD_UID)
+    os.setresgid(uid, uid, uid)
+    os.setresuid(uid, uid, uid)
 
 
 def keep_reachable(*others: Path) -> None:
@@ -42,7 +41,7 @@ def keep_reachable(*others: Path) -> None:
     pyenv, uv and pipx install them below /root, which only root may enter. Then this process gets a
     mount namespace in which such a directory has nothing but what is needed. Raises OSError.
     """
-    own = Path(__file__).parents[3]
+    own = Path(__file__).parents[2]
     needed = {Path(sys.prefix), Path(sys.base_prefix), own, *others}
     needed |= {path.resolve() for path in needed}
     closed = {path: above for path in needed if (above := _first_closed(path))}
