@@ -7,6 +7,8 @@ import stat
 import sys
 from collections.abc import Collection
 from contextlib import suppress
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 from swarmlet.runtime.syscalls import (
@@ -47,6 +49,7 @@ def keep_reachable(*others: Path) -> None:
     closed = {path: above for path in needed if (above := _first_closed(path))}
     if not closed:
         return
+    os.umask(0o022)
     os.unshare(os.CLONE_NEWNS)
     mount("", "/", "", MS_REC | MS_SLAVE, "")
     _detach_all_but({*needed, *SYSTEM})
@@ -57,6 +60,14 @@ def keep_reachable(*others: Path) -> None:
         path.mkdir(0o755, parents=True, exist_ok=True)
         mount(f"/proc/self/fd/{fd}", str(path), "", MS_BIND, "")
         os.close(fd)
+
+
+def load_if_closed(modules: Collection[str]) -> None:
+    """Import *modules* now if only root can read one, as after `umask 077; pip install`."""
+    files = (spec.origin for spec in map(find_spec, modules) if spec and spec.origin)
+    if not all(Path(file).stat().st_mode & stat.S_IROTH for file in files):
+        for module in modules:
+            import_module(module)
 
 
 def _first_closed(path: Path) -> Path | None:

@@ -6,6 +6,7 @@ in a cluster has besides is in membership.py.
 
 from __future__ import annotations
 
+import os
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
@@ -35,13 +36,14 @@ from swarmlet.engine.networks.addressing import pools_of
 from swarmlet.engine.resolvconf import ResolvConfWatcher
 from swarmlet.engine.tasks import TaskController, TaskDetails
 from swarmlet.files.trees import remove_all
-from swarmlet.http.exchange import ApiError
+from swarmlet.http.exchange import Answer, ApiError, Request, Upgraded
 from swarmlet.http.listeners import clear_way, open_to_group, serve_local, unix_listener
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId, Table
+from swarmlet.model.proxies import INGRESS_SOCKET, INGRESS_UID
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.interfaces import can_listen_at
 from swarmlet.network.sysctls import make_room
@@ -224,6 +226,7 @@ class Daemon:
                 keep_up, settings = self.boundary.keep_up, self.settings
                 work.start_soon(keep_up, self.usage_history.run, str(settings.state_dir))
                 work.start_soon(keep_up, self._serve_users)
+                work.start_soon(keep_up, self._serve_ingress)
                 if settings.listen_metrics:
                     where = settings.listen_metrics, settings.metrics_token_file
                     work.start_soon(keep_up, serve_metrics, *where, self._respond)
@@ -323,6 +326,24 @@ class Daemon:
         try:
             path.chmod(0o666)
             await serve_local(listener, lambda request: self._gate.respond(request), is_root=False)
+        finally:
+            path.unlink(missing_ok=True)
+
+    async def _serve_ingress(self) -> None:
+        """Serve the socket at which the ingress's user can follow the routes, and do no more."""
+
+        async def respond(request: Request) -> Answer:
+            if (request.method, request.path) != ("POST", "/swarmlet/routes/follow"):
+                raise ApiError(403, "this socket only tells the ingress its routes")
+            return Upgraded(self.proxies.follow(request.query.text("as"), with_secrets=True))
+
+        path = self.settings.run_dir / INGRESS_SOCKET
+        path.parent.mkdir(mode=0o755, exist_ok=True)
+        listener = unix_listener(path)
+        try:
+            with listener.socket:
+                os.chown(path, INGRESS_UID, -1)
+                await serve_local(listener, respond, is_root=False)
         finally:
             path.unlink(missing_ok=True)
 

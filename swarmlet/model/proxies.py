@@ -17,6 +17,10 @@ DASHBOARD: Final = "dashboard"
 PROXIES: Final = INGRESS, FUNCTIONS, DASHBOARD
 #: The user and the group of the dashboard's process. Debian and systemd give this id to nobody.
 DASHBOARD_UID: Final = 65529
+#: Those of the ingress, and the socket in the run directory at which that user gets the routes.
+#: It has a directory of its own, which can be mounted for that user if the run directory is closed.
+INGRESS_UID: Final = 65528
+INGRESS_SOCKET: Final = "ingress/routes.sock"
 #: Of the dashboard's --name.
 HOSTS_MAX: Final = 32
 #: The level that brought them: a node of an older release runs none.

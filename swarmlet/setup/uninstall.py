@@ -70,7 +70,7 @@ RUN_ENTRIES = (
     *("netns", "leeway", "sysctls", "sysctls.new", "mnt", "in-hand", "ends.json", "fatal-signal"),
     *("unready", "swarmlet.sock.resting", "reserved-ports", "reserved-ports.new", "log-tls"),
     *("registry-auth.json", "gateway-password", "helpers", "replicated", "trial", "users.sock"),
-    *("fleet", "dashboard"),
+    *("fleet", "dashboard", "ingress"),
 )
 MNT_DETACH, UMOUNT_NOFOLLOW = 2, 8  # <sys/mount.h>
 

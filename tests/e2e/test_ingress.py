@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 from functools import partial
 
 import pytest
 import trio
 
+from swarmlet.model.proxies import DASHBOARD_UID, INGRESS_SOCKET, INGRESS_UID
 from tests.addons.ingress.pairs import pair
 from tests.e2e.cluster import Swarm, swarm
 from tests.lab import Completed, Host, eventually
@@ -17,6 +19,7 @@ pytestmark = pytest.mark.level5
 
 INGRESS = "swarmlet", "ingress"
 ROUTES = "curl", "-s", "--unix-socket", "/run/swarmlet/swarmlet.sock", "http://h/swarmlet/routes"
+CANNOT_CONNECT = 7  # the exit code of curl
 #: It refuses clients from loopback, and ends at SIGTERM without finishing its requests.
 SERVER = """
 printf 'D:127.0.0.1\\n' > /tmp/rules; mkdir -p /tmp/w/cgi-bin; cd /tmp/w
@@ -42,6 +45,23 @@ async def curl(s: Swarm, host: Host, path: str = "/", *more: str, name: str = "s
 
 async def helper_of(host: Host, name: str = "ingress") -> str:
     return (await host.run("pgrep", "-f", f"swarmlet[.]addons[.]{name}", check=False)).stdout
+
+
+async def assert_unprivileged(host: Host, pid: str) -> None:
+    """The ingress has no root, and its user can neither call the API nor read the node's state."""
+    status = (await host.run("cat", f"/proc/{int(pid)}/status")).stdout
+    assert f"Uid:{f'\t{INGRESS_UID}' * 4}\n" in status
+    assert re.search(r"CapPrm:\t0+\n.*NoNewPrivs:\t1", status, re.DOTALL)
+
+    async def as_user(uid: int, *words: str) -> Completed:
+        ids = f"--reuid={uid}", f"--regid={uid}", "--clear-groups"
+        return await host.run("setpriv", *ids, *words, check=False)
+
+    own = "curl", "-s", "--unix-socket", f"/run/swarmlet/{INGRESS_SOCKET}", "http://h/info"
+    assert "only tells the ingress its routes" in (await as_user(INGRESS_UID, *own)).stdout
+    assert (await as_user(DASHBOARD_UID, *own)).code == CANNOT_CONNECT
+    assert (await as_user(INGRESS_UID, *ROUTES)).code == CANNOT_CONNECT
+    assert (await as_user(INGRESS_UID, "ls", str(host.state_dir))).code != 0
 
 
 async def test_no_request_is_lost_while_tasks_daemons_and_certificates_change(tmp_path) -> None:
@@ -102,6 +122,7 @@ async def test_no_request_is_lost_while_tasks_daemons_and_certificates_change(tm
             assert await curl(s, h2, "/big", *slowly, "-w", "%{size_download}") == str(60 << 20)
 
         process = await helper_of(h2)
+        await assert_unprivileged(h2, process)
         async with trio.open_nursery() as nursery:
             for _ in range(3):
                 nursery.start_soon(load)
@@ -128,6 +149,7 @@ async def test_no_request_is_lost_while_tasks_daemons_and_certificates_change(tm
         await h2.start_daemon()
         await eventually(lambda: curl(s, h2), until=lambda said: said == "two")
         assert (await version()).lower() == "https 2"
+        await assert_unprivileged(h2, await helper_of(h2))
         await h2.run("swarmlet", "leave")
         assert await helper_of(h2) == ""
 
@@ -153,6 +175,7 @@ async def test_a_route_has_one_owner_unless_it_is_shared_by_weights() -> None:
             text = text.replace("8080:", "8081:") if name == "canary" else text
             return await run("stack", "deploy", *flags, "-c", "-", name, stdin=text)
 
+        await s.first.run("chmod", "700", "/run/swarmlet")  # the ingress's user still gets routes
         await run("ingress", "enable")
         assert "port 8080 is also published" in (await deploy("prod", "", "--plan")).stderr
         assert "port 8080 is also published" in (await deploy("prod", "", "-d")).stderr

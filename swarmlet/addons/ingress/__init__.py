@@ -13,4 +13,7 @@ enable` (daemon/proxies.py), or which `swarmlet ingress serve` runs in the foreg
 A route is a label of its service (model/routes.py), and so it comes and goes with it. Routes, tasks
 and secrets all arrive in one table from the node's daemon, at Ingress.take(). No port of the
 services is published: the ingress connects to their tasks on the ingress network.
+
+The process gives up root before it accepts a client. That table is all that its user can get from
+the daemon, at ingress/routes.sock in the run directory.
 """

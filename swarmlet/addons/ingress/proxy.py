@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 from collections.abc import Sequence
 from functools import lru_cache, partial
 from pathlib import Path
@@ -12,6 +13,7 @@ from urllib.parse import unquote
 
 import trio
 
+from swarmlet.addons import privileges
 from swarmlet.addons.ingress.guards import has_login
 from swarmlet.addons.ingress.readings import without_prefix
 from swarmlet.addons.ingress.sni import Handshakes
@@ -31,10 +33,10 @@ from swarmlet.addons.proxy.forwarded import (
 from swarmlet.addons.proxy.loop import Loop
 from swarmlet.addons.proxy.relay import Relay, Room
 from swarmlet.client.asyncclient import Daemon
-from swarmlet.client.sync import ClientError
+from swarmlet.client.sync import ClientError, socket_path
 from swarmlet.files.tlskeys import load_pair
 from swarmlet.model import Proxy
-from swarmlet.model.proxies import listeners_of
+from swarmlet.model.proxies import INGRESS_SOCKET, INGRESS_UID, listeners_of
 from swarmlet.model.routes import CHALLENGE, CHALLENGE_PATH, Route
 from swarmlet.streams.addresses import without_port
 from swarmlet.util.waiting import run_program
@@ -46,6 +48,11 @@ REQUESTS_MAX = 4096
 #: How long a request that reaches no task tries again, and the pause before each try.
 RETRY_SECONDS, RETRY_PAUSE = 5.0, 0.1
 HTTPS_PORT = 443
+#: The modules that the first HTTP/2 request and the first certificate need, and their libraries.
+_LOADED_LATER = (
+    *("swarmlet.addons.proxy.http2", "h2"),
+    *("swarmlet.model.servercertificates", "cryptography"),
+)
 _ASK_FOR_LOGIN = ((b"WWW-Authenticate", b'Basic realm="Restricted", charset="UTF-8"'),)
 
 
@@ -272,7 +279,8 @@ def run(
 ) -> None:
     """Serve with the daemon at *host*, until SIGTERM. Raises ClientError.
 
-    The file *certificate* is for the hosts that have none in the swarm.
+    The file *certificate* is for the hosts that have none in the swarm. Started as root, it
+    gives that up once it listens, and uses a socket of the daemon that offers only the routes.
     """
     program.start_logging("ingress")
     loop = Loop()
@@ -285,6 +293,15 @@ def run(
             raise ClientError(text) from None
         ingress.handshakes.has_default = True
     serve = partial(program.serve, context=ingress.handshakes.context, supervised_as=supervised_as)
+    if os.geteuid() == 0:
+        own_socket = Path(socket_path(host)).resolve().parent / INGRESS_SOCKET
+        if supervised_as or own_socket.exists():
+            host = f"unix://{own_socket}"
+            privileges.keep_reachable(own_socket.parent)
+            privileges.load_if_closed(_LOADED_LATER)
+            serve = partial(serve, listening=partial(privileges.drop, INGRESS_UID))
+        else:
+            logger.warning("running as root, since there is no %s", own_socket)
 
     async def main() -> None:
         async with trio.open_nursery() as nursery:

@@ -68,8 +68,12 @@ async def serve(
     *,
     context: ssl.SSLContext | None = None,
     supervised_as: str = "",
+    listening: Callable[[], None] = lambda: None,
 ) -> None:
-    """Serve until SIGTERM. Raises ClientError if it cannot listen, unless a node supervises it."""
+    """Serve until SIGTERM. Raises ClientError if it cannot listen, unless a node supervises it.
+
+    *listening* is called when the ports are open, before any client is accepted.
+    """
     trusted = parse_networks(settings.trusted)
     server = Server(loop, handle, trusted=trusted, access_log=settings.access_log)
     query = {"as": supervised_as, "secrets": settings.id == INGRESS}
@@ -88,6 +92,7 @@ async def serve(
                     logger.error("%s", error)
                     feed.report(error)
             await trio.sleep(LISTEN_EVERY)
+        listening()
         with trio.move_on_after(ROUTES_SECONDS):
             await feed.changed.wait_beyond(0)
         for sock, is_tls in listeners:
