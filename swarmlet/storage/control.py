@@ -17,6 +17,7 @@ from __future__ import annotations
 import enum
 from dataclasses import field
 
+from swarmlet.storage.generations import NO_GENERATION, Generation
 from swarmlet.util.records import dataclass
 
 #: The TCP port on which storage processes talk to each other.
@@ -50,6 +51,11 @@ class Record:
     #: The writer goes on without a silent copy and does not wait for Raft. The managers must then
     #: never promote a copy by themselves.
     manual_failover: bool = False
+    #: Until this is set, a node may be rolled back to a release that knows no generations.
+    has_generations: bool = False
+    generation: Generation = NO_GENERATION  # from a Proposal: every in-sync copy has reached it
+    #: The last epoch that began by force. What only earlier writers had written is given up.
+    forced_epoch: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,6 +96,7 @@ class Desired:
     catch_up_rate: int = 64 << 20  # bytes a second, for each copy that is not in sync
     scrub_interval: float = 7 * 86400.0  # seconds between two comparisons of all copies
     quiet_time: float = 30.0  # seconds without a write before a region counts as clean
+    hang_time: float = 30.0  # seconds for which a disk may complete nothing; see watchdog.py
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -133,14 +140,16 @@ class State(enum.StrEnum):
     #: The copy is new, half built or was lost. It must not be promoted, whatever the record says.
     #: If it is the writer, another in-sync copy has to take over.
     EMPTY = "empty"
-    #: The disk is full or faulty, and the process tries again by itself. If this is the writer,
-    #: another in-sync copy should take over.
+    #: The disk is full, faulty or hung, and the process tries again by itself. If this is the
+    #: writer, another in-sync copy should take over.
     FAILED = "failed"
+    #: Like EMPTY, but the copy is whole: it lacks a generation that it once had.
+    OUTDATED = "outdated"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proposal:
-    """Set the in-sync set, if the record still has this epoch and this revision.
+    """Set the in-sync set and the generation, if the record still has this epoch and this revision.
 
     The daemon repeats it for as long as Status has it. The only answer is a newer record.
     """
@@ -148,6 +157,7 @@ class Proposal:
     epoch: int
     revision: int
     in_sync: tuple[str, ...]
+    generation: Generation | None = None  # None keeps it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -170,11 +180,12 @@ class CopyStatus:
     #: The served file fails all I/O for good: kill its tasks and unmount it.
     is_broken: bool = False
     has_snapshot: bool = False
-    #: The rest is known to the writer only.
+    #: These two are known to the writer only.
     catching_up: tuple[CatchUp, ...] = ()
     scrubbed_at: float = 0.0  # seconds since 1970
-    repaired_blocks: int = 0  # since the process started
-    damaged_blocks: int = 0  # that the last scrub could not repair
+    repaired_blocks: int = 0  # of this copy: see Header.repaired
+    damaged_blocks: int = 0  # of this copy, that are not repaired yet
+    is_inconsistent: bool = False  # see Header
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -49,7 +49,9 @@ class Device(Protocol):
 
     @property
     def size(self) -> int: ...
-    def read(self, offset: int, length: int) -> bytes: ...
+    def read(self, offset: int, length: int) -> bytes:
+        """Raises BlockingIOError if it is to be repeated when something has happened."""
+
     def write(self, offset: int, data: Data) -> None: ...
     def trim(self, offset: int, length: int) -> None: ...
     def flush(self) -> int: ...
@@ -76,6 +78,7 @@ class FuseFile:
         self.is_unmounted = False
         self._device: Device | None = None
         self._waiting: dict[int, int] = {}  # the position of a flush, by the word that has its id
+        self._is_read_waiting = False  # it holds the memory, so no other request is read
 
     def close(self) -> None:
         os.close(self.fd)
@@ -87,7 +90,9 @@ class FuseFile:
     @property
     def is_ready(self) -> bool:
         """Whether serve() may be called."""
-        return len(self._waiting) < REQUESTS_MAX if self._device else self.is_broken
+        if not self._device:
+            return self.is_broken
+        return len(self._waiting) < REQUESTS_MAX and not self._is_read_waiting
 
     def pause(self) -> None:
         """Let requests wait until resume() or fail()."""
@@ -102,7 +107,7 @@ class FuseFile:
             self._words[_SIZE] = device.size
             self._waiting = {word: device.flush() for word in self._flush_words()}
             self._handle()
-            self.answer_flushes()
+            self.answer_waiting()
 
     def fail(self) -> None:
         """Answer all I/O with EIO from now on. The file system above holds outdated data."""
@@ -116,7 +121,9 @@ class FuseFile:
     def _flush_words(self) -> list[int]:
         return [word for word in range(_FLUSHES, _FLUSHES + REQUESTS_MAX) if self._words[word]]
 
-    def answer_flushes(self) -> None:
+    def answer_waiting(self) -> None:
+        if self._is_read_waiting and self._device:
+            self._handle()
         if self._waiting and (device := self._device):
             for word, position in list(self._waiting.items()):
                 if device.is_flushed(position):
@@ -136,7 +143,7 @@ class FuseFile:
         self._handle()
 
     def _handle(self) -> None:
-        request, device = self._request, self._device
+        request, device, self._is_read_waiting = self._request, self._device, False
         opcode, unique, offset, length = _REQUEST.unpack_from(request)
         if opcode not in (_WRITE, _FSYNC, _READ, _FALLOCATE):
             self._handle_other(opcode, unique)
@@ -153,6 +160,9 @@ class FuseFile:
         elif opcode == _READ:
             try:
                 data = device.read(offset, max(0, min(length, device.size - offset)))
+            except BlockingIOError:
+                self._is_read_waiting = True
+                return
             except OSError:
                 self._reply(unique, error=errno.EIO)  # one bad sector, as on any disk
             else:

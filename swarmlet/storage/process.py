@@ -13,14 +13,25 @@ import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from swarmlet.files import malloc
-from swarmlet.storage.control import PACKET_BYTES_MAX, Desired, Request, Serve, Status, Stop
+from swarmlet.storage.control import (
+    PACKET_BYTES_MAX,
+    CopyStatus,
+    Desired,
+    Request,
+    Serve,
+    State,
+    Status,
+    Stop,
+)
 from swarmlet.storage.disk import Reservations
 from swarmlet.storage.fuse import FuseFile
 from swarmlet.storage.peers import Connection, Tls, listen
+from swarmlet.storage.watchdog import Watchdog, completed_writes
 from swarmlet.storage.worker import Assignment, Worker
 from swarmlet.storage.writer import Settings
 from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
@@ -29,8 +40,8 @@ from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
 HANDSHAKES_MAX = 64
 #: How long a stop waits for threads that a disk holds up.
 STOP_SECONDS = 5.0
-#: How often a port that is taken is tried again.
-RETRY_SECONDS = 1.0
+#: How often the threads are looked at, and a port that is taken is tried again.
+LOOK_SECONDS = 1.0
 
 _PR_SET_IO_FLUSHER = 57
 _M_ARENA_MAX = -8
@@ -52,6 +63,8 @@ class Process:
         self._listen_error = self._request_error = ""
         self._handshakes: dict[socket.socket, None] = {}  # the oldest first
         self._workers: dict[str, Worker] = {}
+        self._watchdogs: dict[Worker, Watchdog] = {}
+        self._look_at = 0.0
         self._reservations = Reservations()
 
     def stop(self) -> None:
@@ -64,6 +77,7 @@ class Process:
     def run(self) -> None:
         while not self._is_stopping:
             self._listen()
+            self._watch()
             poll = select.poll()
             is_reported = self._report()
             for source in (self._wakeup, self._control, self._listener):
@@ -71,7 +85,7 @@ class Process:
                     poll.register(source, select.POLLIN)
             if self._daemon:
                 poll.register(self._daemon, select.POLLIN | (0 if is_reported else select.POLLOUT))
-            ready = dict(poll.poll(RETRY_SECONDS * 1000 if self._listen_error else None))
+            ready = dict(poll.poll(LOOK_SECONDS * 1000))
             if self._wakeup in ready:
                 os.eventfd_read(self._wakeup)
             if self._listener and self._listener.fileno() in ready:
@@ -85,6 +99,29 @@ class Process:
         deadline = time.monotonic() + STOP_SECONDS
         for worker in self._workers.values():
             worker.thread.join(max(0, deadline - time.monotonic()))
+
+    # Disks that hang.
+
+    def _watch(self) -> None:
+        # Looks are counted and not seconds, so that a host which was suspended blames no disk.
+        if (now := time.monotonic()) < self._look_at or not self._desired:
+            return
+        self._look_at, patience = now + LOOK_SECONDS, self._desired.hang_time / LOOK_SECONDS
+        self._watchdogs = {
+            it: self._watchdogs.get(it) or Watchdog() for it in self._workers.values()
+        }
+        for worker, watchdog in self._watchdogs.items():
+            watchdog.look(worker.steps, partial(completed_writes, worker.device), patience)
+
+    def _is_hung(self, worker: Worker) -> bool:
+        watchdog = self._watchdogs.get(worker)
+        return watchdog is not None and watchdog.is_hung
+
+    def _status_of(self, worker: Worker) -> CopyStatus:
+        if not self._is_hung(worker):
+            return worker.status
+        error = "the disk does not answer"
+        return replace(worker.status, state=State.FAILED, error=error, proposal=None)
 
     # The daemon.
 
@@ -103,7 +140,7 @@ class Process:
     def _report(self) -> bool:
         """Send the status if it has changed. Return False if the socket has no room for it."""
         self._workers = {name: it for name, it in self._workers.items() if not it.has_ended}
-        copies = tuple(worker.status for worker in self._workers.values())
+        copies = tuple(map(self._status_of, self._workers.values()))
         status = Status(copies=copies, error=self._request_error or self._listen_error)
         if self._daemon and self._desired and status != self._sent:
             try:
@@ -204,7 +241,8 @@ class Process:
             assert self._desired
             records = (it.record for it in self._desired.volumes if it.record.id == volume)
             worker = self._workers.get(volume)
-            if worker and any(connection.node in record.nodes for record in records):
+            is_named = any(connection.node in record.nodes for record in records)
+            if worker and is_named and not self._is_hung(worker):
                 is_passed_on = worker.call(partial(worker.accept, connection, epoch, size))
         del self._handshakes[sock]
         if not is_passed_on:

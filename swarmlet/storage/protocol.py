@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final, Protocol
 
+from swarmlet.storage.generations import Generation, History
 from swarmlet.util.records import dataclass
 
 Data = bytes | bytearray | memoryview
@@ -21,6 +22,8 @@ SIZE_MAX = 64 << 40
 NODES_MAX = 16
 #: The core has no clock. It counts ticks, which do not add up while its own thread is held up.
 TICK_SECONDS = 0.25
+#: Release 1.0 has version 0, and ends a session at a message that it does not know.
+VERSION = 1
 
 # From the writer. The numbers travel, so they are never reused.
 HELLO: Final = 1  # epoch, size; the volume's id
@@ -30,9 +33,13 @@ FLUSH: Final = 4  # position
 GROW: Final = 5  # size
 COMPARE: Final = 6  # first block, count; the writer's digests without those of trailing zeros
 FETCH: Final = 7  # block
-EQUAL: Final = 8  # position. A flush which also says that the comparison is over.
-CLEAR: Final = 9  # a Clear
+EQUAL: Final = 8  # position; a History or nothing. A flush which also ends the comparison.
+CLEAR: Final = 9  # History.cleared; a Clear
 PING: Final = 10
+# From the writer, since version 1.
+BEGIN: Final = 11  # the writer's version; a Begin
+GENERATION: Final = 12  # a History
+UNREADABLE: Final = 13  # block, and a bit for each sector of it that no copy could repair
 # From a replica.
 WELCOME: Final = 32  # a Welcome
 REFUSED: Final = 33  # the highest epoch that it has seen, and whether its disk has failed
@@ -40,6 +47,8 @@ FLUSHED: Final = 34  # position
 DIFFERENT: Final = 35  # first block; a byte for each block that differs, counted from the first
 FETCHED: Final = 36  # block; its data, or nothing if it is damaged
 ALIVE: Final = 37
+# From a replica, since version 1.
+REPAIR: Final = 38  # a block that is damaged there
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +57,15 @@ class Welcome:
     is_complete: bool
     tracks_writer: bool  # see Header.tracked
     marks: bytes  # as pack_regions() makes it
+    version: int = 0
+    history: History | None = None  # None if it stores no generations
+    is_outdated: bool = False  # see Header.missing
+
+
+@dataclass(frozen=True, slots=True)
+class Begin:
+    #: A generation that the replica must have had, since it is in sync.
+    expected: Generation
 
 
 @dataclass(frozen=True, slots=True)

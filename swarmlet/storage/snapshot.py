@@ -7,14 +7,16 @@ to the snapshot go there too. The volume never suffers for it: if saving fails, 
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
 
 from swarmlet.storage.copy import Copy, File
 from swarmlet.storage.protocol import Data
 
 
 class Snapshot:
-    def __init__(self, copy: Copy, side: File) -> None:
-        self._copy, self._side = copy, side
+    def __init__(self, copy: Copy, side: File, read: Callable[[int, int], bytes]) -> None:
+        """*read* reads the volume, and has its damaged blocks repaired."""
+        self._copy, self._side, self._read = copy, side, read
         self.size = copy.size
         self.is_valid = True
         self._saved = bytearray(-(-copy.blocks // 8))  # a bit for each block
@@ -50,8 +52,8 @@ class Snapshot:
         pieces = []
         for block in self._blocks(offset, length):
             start, stop = max(offset, block * each), min(end, (block + 1) * each)
-            source = self._side if self._is_saved(block) else self._copy
-            pieces.append(source.read(start, stop - start))
+            read = self._side.read if self._is_saved(block) else self._read
+            pieces.append(read(start, stop - start))
         return b"".join(pieces)
 
     def write(self, offset: int, data: Data) -> None:

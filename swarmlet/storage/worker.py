@@ -55,6 +55,9 @@ class Worker:
         """*notify* is called from the new thread when *status* or *has_ended* changes."""
         self.status = CopyStatus(volume=volume, state=State.WAITING)
         self.has_ended = False
+        #: It rises whenever the thread has finished a step, and so is not held up by its disk.
+        self.steps = 0
+        self.device = 0  # the number of the device that has the copy
         self._id, self._reservations, self._notify = volume, reservations, notify
         self._lock = threading.Lock()  # for the inbox and has_ended
         self._inbox: deque[Callable[[], None]] = deque()
@@ -107,12 +110,12 @@ class Worker:
         self._end_snapshot()
         self._snapshot_file = file
         member, disk = self._member, self._disk
-        is_current = member and member.writer and member.record.epoch == request.epoch
-        if disk and is_current and not file.was_served:
+        writer = member.writer if member and member.record.epoch == request.epoch else None
+        if disk and writer and not file.was_served:
             with suppress(OSError):
                 side = disk.side_file()
                 try:
-                    self._snapshot = Snapshot(disk.copy, side), side
+                    self._snapshot = Snapshot(disk.copy, side, writer.read), side
                 finally:
                     if not self._snapshot:
                         side.close()
@@ -174,12 +177,12 @@ class Worker:
 
     def _open_copy(self, assignment: Assignment) -> None:
         record, me = assignment.volume.record, assignment.tls.identity.node
-        self._disk = disk = CopyOnDisk(
-            self._id, Path(assignment.volume.directory), self._reservations
-        )
+        directory = Path(assignment.volume.directory)
+        self.device = next(one for one in directory.parents if one.exists()).stat().st_dev
+        self._disk = disk = CopyOnDisk(self._id, directory, self._reservations)
         if self._is_full and record.writer != me and record.size > disk.copy.size:
             disk.copy.reserve(record.size)  # or it would fail again as soon as the writer calls
-        self._member = Member(me, record, assignment.settings, disk.copy, self)
+        self._member = Member(me, record, assignment.settings, disk.copy, self, _new_branch)
         self._error, self._is_full = "", False
         self._allocated = disk.allocated()
 
@@ -225,6 +228,7 @@ class Worker:
     def _run(self) -> None:
         next_tick = time.monotonic() + TICK_SECONDS
         while not self._is_stopping:
+            self.steps += 1
             try:
                 while self._inbox:
                     self._inbox.popleft()()
@@ -262,12 +266,13 @@ class Worker:
             is_current = assignment and assignment.volume.record.epoch <= self._file_epoch
             if writer and member and member.record.epoch == self._file_epoch:
                 file.resume(writer)
-                file.answer_flushes()
+                file.answer_waiting()
             elif not (self._is_full and is_current) or file.is_broken:
                 file.fail()
         if file := self._snapshot_file:
             if self._snapshot and self._snapshot[0].is_valid and not file.is_unmounted:
                 file.resume(self._snapshot[0])
+                file.answer_waiting()
             else:
                 self._end_snapshot()
             if file.is_unmounted:
@@ -293,8 +298,9 @@ class Worker:
             has_snapshot=self._snapshot is not None,
             catching_up=writer.catching_up() if writer else (),
             scrubbed_at=member.copy.header.scrubbed_at if member and writer else 0.0,
-            repaired_blocks=writer.repaired_blocks if writer else 0,
-            damaged_blocks=writer.damaged_blocks if writer else 0,
+            repaired_blocks=member.copy.header.repaired if member else 0,
+            damaged_blocks=len(member.copy.damaged) if member else 0,
+            is_inconsistent=member is not None and member.copy.header.is_inconsistent,
         )
 
     def _end_if_unused(self) -> bool:
@@ -315,11 +321,9 @@ class Worker:
         is_steady = self.status.state in (State.WRITER, State.REPLICA)
         poll = select.poll()
         poll.register(self._wakeup, select.POLLIN)
-        if snapshot_file:
-            poll.register(snapshot_file.fd, select.POLLIN)
         was_usual = False
         while (left := until - time.monotonic()) > 0:
-            is_usual = file is None or file.is_ready
+            is_usual = (file is None or file.is_ready) and snapshot_file is None
             for connection in connections.values():
                 if connection.is_broken:
                     return
@@ -342,10 +346,15 @@ class Worker:
                     if ready.is_broken or member.writer is not writer:
                         return
                     if file:
-                        file.answer_flushes()
+                        file.answer_waiting()
+                    if snapshot_file and not snapshot_file.is_ready:
+                        return
                     if not is_steady:
                         until = 0
                 elif snapshot_file and fd == snapshot_file.fd:
+                    if events & select.POLLERR:
+                        snapshot_file.is_unmounted = True
+                        return
                     if not self._serve_snapshot(snapshot_file):
                         return
                 else:
@@ -359,6 +368,8 @@ class Worker:
             is_congested |= it.backlog > BACKLOG_BYTES
         if file := self._file:
             poll.register(file.fd, select.POLLIN if file.is_ready and not is_congested else 0)
+        if file := self._snapshot_file:
+            poll.register(file.fd, select.POLLIN if file.is_ready else 0)
 
     def _serve_snapshot(self, file: FuseFile) -> bool:
         """Return whether all is as before."""
@@ -370,3 +381,7 @@ class Worker:
             self._end_snapshot()
             return False
         return not file.is_unmounted
+
+
+def _new_branch() -> int:
+    return int.from_bytes(os.urandom(7)) + 1

@@ -6,13 +6,18 @@ confirmed the position at which it was asked for.
 
 from __future__ import annotations
 
+import errno
 from collections import deque
+from dataclasses import field, replace
+from typing import NamedTuple
 
 from swarmlet.storage import protocol
 from swarmlet.storage.control import SECTOR_BYTES, CatchUp, Proposal, Record
-from swarmlet.storage.copy import Copy
+from swarmlet.storage.copy import Copy, DamagedBlock
+from swarmlet.storage.generations import NO_GENERATION, Generation
 from swarmlet.storage.protocol import (
     TICK_SECONDS,
+    Begin,
     Clear,
     Data,
     Network,
@@ -32,6 +37,11 @@ BEHIND_TICKS_MAX = 40
 STEP_BLOCKS, STEPS_MAX = 16, 2
 #: A scrub runs at this share of the rate of a catch-up.
 SCRUB_SHARE = 0.25
+#: How many regions a tick of a scrub without replicas looks at. Most may be holes.
+SCRUB_REGIONS_MAX = 64
+#: The generation rises at most every two seconds, since each copy then writes its header. It goes
+#: to Raft at most every minute, and at once after a session has begun.
+GENERATION_TICKS, RECORD_TICKS = 8, 240
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,13 +65,23 @@ class Comparison:
     bytes_sent: int = 0
 
 
+class Fetch(NamedTuple):
+    block: int
+    is_compared: bool  # the comparison waits for it
+    #: The replica had every acknowledged write by then, so its block needs no further proof.
+    is_trusted: bool
+
+
 @dataclass(slots=True)
 class Session:
     comparison: Comparison | None
+    version: int = 0
     #: The position at which the replica became equal, and since which it counts; 0 before.
     equal_at: int = 0
     asked: int = 0  # the position of the last flush that was sent
     confirmed: int = 0
+    fetches: deque[Fetch] = field(default_factory=deque)  # that are unanswered
+    tried: set[int] = field(default_factory=set)  # damaged blocks that it was asked for
 
 
 @dataclass(slots=True)
@@ -80,9 +100,9 @@ class Writer:
     """All methods raise OSError if the disk fails."""
 
     def __init__(
-        self, me: str, record: Record, settings: Settings, copy: Copy, network: Network
+        self, me: str, record: Record, settings: Settings, copy: Copy, network: Network, branch: int
     ) -> None:
-        self._me, self._copy, self._network = me, copy, network
+        self._me, self._copy, self._network, self._branch = me, copy, network, branch
         self._remotes: dict[str, Remote] = {}
         self._position = 1
         self._ticks = 0
@@ -90,10 +110,18 @@ class Writer:
         self._busy: set[int] = set()
         self._cleared_at = 0
         self._clearing = 0  # the position whose confirmation lets marks be cleared
-        self._is_scrubbing = self._has_bad_sector = False
-        self._damaged: set[int] = set()
-        self.repaired_blocks = 0
+        self._clearing_number = 0  # the generation's, at that position
+        #: The position at which the generation was raised, and the tick from which it may be again.
+        self._raised_at = self._raise_from = 0
+        self._confirmed = copy.header.history.confirmed
+        #: The generation that Raft should have, and the tick from which that may change.
+        self._to_record: Generation | None = None
+        self._record_from = 0
+        self._has_new_session = True
+        self._is_scrubbing = False
+        self._scrub_at = 0  # the next block of a scrub without replicas
         self.growth_error = ""
+        copy.store(is_inconsistent=False, missing=NO_GENERATION)  # it is the volume now
         self.update(record, settings)
 
     # The volume, as the FUSE server sees it.
@@ -103,10 +131,12 @@ class Writer:
         return self._copy.size
 
     def read(self, offset: int, length: int) -> bytes:
+        """Raises BlockingIOError while a damaged block is fetched from another copy."""
         try:
             return self._copy.read(offset, length)
-        except OSError:
-            self._has_bad_sector = True  # a scrub fetches it from another copy
+        except DamagedBlock as damage:
+            if self._fetch_damaged(damage.block):
+                raise BlockingIOError(errno.EAGAIN, damage.strerror) from None
             raise
 
     def write(self, offset: int, data: Data) -> None:
@@ -129,6 +159,8 @@ class Writer:
 
     def flush(self) -> int:
         """Start a flush, and return the position to ask is_flushed() about."""
+        if self._ticks >= self._raise_from:
+            self._raise_generation()
         position = self._position
         for node, remote in self._remotes.items():
             session = remote.session
@@ -153,6 +185,58 @@ class Writer:
             return False
         return node in self._record.in_sync or node in self._proposed()
 
+    # Generations.
+
+    def _raise_generation(self) -> None:
+        """Unless nothing was written since the last time."""
+        copy, record = self._copy, self._record
+        is_possible = (copy.has_generations and record.formatted) or copy.header.history.branches
+        if self._raised_at == self._position or not is_possible:
+            return
+        self._confirm_generation()
+        copy.flush()
+        history = replace(copy.header.history, confirmed=self._confirmed)
+        copy.store(history=history.raised(record.epoch, self._branch))
+        self._raised_at = self._position = self._position + 1
+        self._raise_from = self._ticks + GENERATION_TICKS
+        if self._has_new_session:
+            self._has_new_session, self._record_from, self._to_record = False, 0, None
+        for node, remote in self._remotes.items():
+            if remote.session and remote.session.equal_at and remote.session.version:
+                self._network.send(node, protocol.GENERATION, 0, 0, pack(copy.header.history))
+
+    def _confirm_generation(self) -> None:
+        latest = self._copy.header.history.latest
+        if not (self._raised_at and self.is_flushed(self._raised_at)):
+            return
+        self._confirmed = latest
+        if latest != self._to_record and self._ticks >= self._record_from:
+            self._to_record, self._record_from = latest, self._ticks + RECORD_TICKS
+
+    def _missing_from(self, welcome: Welcome) -> Generation | None:
+        """Return a generation of the replica's that this copy once had, and has no more."""
+        theirs, ours, record = welcome.history, self._copy.header.history, self._record
+        if theirs is None or welcome.is_outdated:
+            return None
+        # This epoch's generations were stored here before they were sent.
+        if theirs.latest[0] == record.epoch and (ours.lacks(theirs.latest) or not ours.branches):
+            return theirs.latest
+        is_given_up = theirs.confirmed[0] < record.forced_epoch
+        return theirs.confirmed if ours.lacks(theirs.confirmed) and not is_given_up else None
+
+    def _note_up_to_date(self) -> None:
+        """To be called before a flush may return without a copy that has counted so far."""
+        if not self._copy.has_generations:
+            return
+        before = self._copy.header.up_to_date
+        nodes = (
+            node
+            for node, remote in sorted(self._remotes.items())
+            if (remote.session and remote.session.confirmed)
+            or (node in before and self._counts(node, remote))
+        )
+        self._copy.store(up_to_date=tuple(nodes))
+
     # The in-sync set.
 
     def _proposed(self) -> tuple[str, ...]:
@@ -175,9 +259,15 @@ class Writer:
             self._copy.store(proposed=tuple(proposed), proposed_at=version)
         # A proposal that changes nothing still raises the revision, and so voids earlier ones.
         must_void = any(self._remotes[n].is_given_up for n in {*self._proposed()} - wanted)
-        if wanted == {*record.in_sync} and not must_void:
+        is_news = record.has_generations and self._to_record not in (None, record.generation)
+        if wanted == {*record.in_sync} and not must_void and not is_news:
             return None
-        return Proposal(epoch=record.epoch, revision=record.revision, in_sync=tuple(sorted(wanted)))
+        return Proposal(
+            epoch=record.epoch,
+            revision=record.revision,
+            in_sync=tuple(sorted(wanted)),
+            generation=self._to_record if is_news else None,
+        )
 
     def update(self, record: Record, settings: Settings) -> None:
         """Take a record of the same epoch."""
@@ -192,6 +282,7 @@ class Writer:
             self._dial(node)
         for node, remote in self._remotes.items():
             remote.is_given_up |= node in settings.down and not remote.session
+        self._note_up_to_date()
 
     def _grow(self) -> None:
         size = self._record.size - self._record.size % min(SECTOR_BYTES, self._copy.block_bytes)
@@ -223,6 +314,7 @@ class Writer:
         remote.is_dialled, remote.session = False, None
         if self._is_scrubbing and not self._comparisons(of_scrub=True):
             self._is_scrubbing = False  # it stays due
+        self._note_up_to_date()
 
     def close(self) -> None:
         for node in self._remotes:
@@ -235,11 +327,12 @@ class Writer:
         comparison = session.comparison if session else None
         match kind:
             case protocol.FLUSHED if session and session.confirmed <= a <= session.asked and a:
-                if not session.confirmed:
+                is_first, session.confirmed = not session.confirmed, a
+                if is_first:
                     self._copy.flush()
                     self._copy.track(node)
                     remote.is_given_up = False
-                session.confirmed = a
+                    self._note_up_to_date()
                 if self._clearing:
                     self._clear_marks()
             case protocol.ALIVE if session:
@@ -251,36 +344,58 @@ class Writer:
                 remote.is_given_up |= bool(b)
                 self.hang_up(node)
                 return
-            case protocol.DIFFERENT | protocol.FETCHED if (
-                session and comparison and comparison.unanswered
-            ):
-                blocks = [a] if kind == protocol.FETCHED else [a + n for n in payload]
+            case protocol.DIFFERENT if session and comparison and comparison.unanswered:
+                blocks = [a + n for n in payload]
                 if len(blocks) > self._copy.region_blocks or max([a, *blocks]) >= self._copy.blocks:
                     raise BadMessage("it speaks of blocks that were not compared")
                 comparison.unanswered -= 1
                 for block in blocks:
-                    self._mend(node, session, block, payload if kind == protocol.FETCHED else None)
+                    self._make_equal(node, session, block)
                 self._compare(node, session)
+            case protocol.FETCHED if session and session.fetches and session.fetches[0].block == a:
+                self._take_fetched(node, session, session.fetches.popleft(), payload)
+            case protocol.REPAIR if session and session.equal_at and a < self._copy.blocks:
+                self._rewrite(a)
             case _:
                 raise BadMessage(f"message {kind} was not expected")
         remote.silent_ticks = 0
 
     def _begin(self, node: str, remote: Remote, welcome: Welcome) -> None:
         copy = self._copy
+        if missing := self._missing_from(welcome):
+            copy.store(missing=missing)  # so this is no writer any more
+            return
         if welcome.size > copy.size:  # an earlier writer's growth reached it, but not this copy
             if welcome.size > self._record.size:
                 raise BadMessage("its copy is larger than the volume")
             self._grow_to(welcome.size)
         regions = self._regions_to_compare(node, welcome)
-        if self._record.formatted and not welcome.is_complete:
-            remote.is_given_up = True  # it has lost its files, and must not be promoted
-        remote.session = Session(Comparison(deque(regions), budget=self._budget(is_scrub=False)))
+        is_listed = node in self._record.in_sync and not self._record.manual_failover
+        self._confirm_generation()
+        is_outdated = welcome.history is not None and welcome.history.lacks(self._confirmed)
+        if is_outdated or (self._record.formatted and not welcome.is_complete):
+            remote.is_given_up = True  # it lacks acknowledged writes, and must not be promoted
+        if remote.is_given_up or not self._marks_suffice(node, welcome):
+            copy.store(up_to_date=tuple(one for one in copy.header.up_to_date if one != node))
+        comparison = Comparison(deque(regions), budget=self._budget(is_scrub=False))
+        remote.session = Session(comparison, welcome.version)
+        self._raise_from, self._has_new_session = 0, True
+        if welcome.version:
+            begin = Begin(self._confirmed if is_listed else NO_GENERATION)
+            self._network.send(node, protocol.BEGIN, protocol.VERSION, 0, pack(begin))
         self._network.send(node, protocol.GROW, copy.size)  # it may have grown since HELLO
         self._compare(node, remote.session)
 
+    def _marks_suffice(self, node: str, welcome: Welcome) -> bool:
+        header = self._copy.header
+        is_tracked = welcome.tracks_writer and node in header.tracked
+        return is_tracked and (
+            welcome.history is None or header.history.marks_suffice(welcome.history)
+        )
+
     def _regions_to_compare(self, node: str, welcome: Welcome) -> list[int]:
         copy = self._copy
-        if not (welcome.tracks_writer and node in copy.header.tracked):
+        if not self._marks_suffice(node, welcome):
             return list(range(copy.regions))
         marked = unpack_regions(welcome.marks) | copy.marks.keys()
         return sorted(region for region in marked if region < copy.regions)
@@ -322,42 +437,34 @@ class Writer:
         session.comparison = None
         if not session.equal_at:
             session.equal_at = session.asked = self._position
-            self._network.send(node, protocol.EQUAL, self._position)
+            session.tried.clear()
+            self._network.send(node, protocol.EQUAL, self._position, 0, pack(copy.header.history))
 
-    def _mend(self, node: str, session: Session, block: int, fetched: Data | None) -> None:
-        """Make a block equal that differs at *node*. *fetched* is its data there, if we asked."""
+    def _make_equal(self, node: str, session: Session, block: int) -> None:
+        """The block differs at *node*. If ours may be the bad one, that one is looked at first."""
+        copy = self._copy
+        data = copy.block(block)
+        if data is None or (node in copy.header.up_to_date and copy.is_suspect(block, data)):
+            self._fetch(node, session, block, is_compared=True)
+        else:
+            self._send_block(node, session, block, data)
+
+    def _send_block(self, node: str, session: Session, block: int, data: bytes | None) -> None:
         copy, comparison = self._copy, session.comparison
         assert comparison
-        offset = block * copy.block_bytes
-        data = copy.block(block)
-        if data is None and fetched is None:
-            comparison.unanswered += 1
-            self._network.send(node, protocol.FETCH, block)
-        elif data is None and fetched and copy.is_original(block, fetched):
-            self._repair(block, bytes(fetched))
-        elif session.equal_at and data is None:
-            self._damaged.add(block)
-        elif session.equal_at and data:
-            if data != fetched:  # else another replica has just repaired ours
-                self._repair(block, data)
+        if session.equal_at:
+            self._rewrite(block)
+            return
+        # One bad block must not keep the rest from being copied.
+        offset, is_damaged = block * copy.block_bytes, data is None
+        data = data or copy.unchecked_block(block) or bytes(copy.block_length(block))
+        if copy.is_zeros(data):
+            self._network.send(node, protocol.TRIM, offset, len(data))
         else:
-            if data is None:  # one bad block must not keep the rest from being copied
-                self._damaged.add(block)
-                data = copy.unchecked_block(block) or bytes(copy.block_length(block))
-            if copy.is_zeros(data):
-                self._network.send(node, protocol.TRIM, offset, len(data))
-            else:
-                self._network.send(node, protocol.WRITE, offset, len(data), data)
-                comparison.bytes_sent += len(data)
-
-    def _repair(self, block: int, data: bytes) -> None:
-        self.write(block * self._copy.block_bytes, data)
-        self._damaged.discard(block)
-        self.repaired_blocks += 1
-
-    @property
-    def damaged_blocks(self) -> int:
-        return len(self._damaged)
+            self._network.send(node, protocol.WRITE, offset, len(data), data)
+            comparison.bytes_sent += len(data)
+        if is_damaged and session.version:
+            self._network.send(node, protocol.UNREADABLE, block, copy.damaged.get(block, 0))
 
     def catching_up(self) -> tuple[CatchUp, ...]:
         copy = self._copy
@@ -372,6 +479,62 @@ class Writer:
             for node, it in self._comparisons(of_scrub=False).items()
         )
 
+    # Repairs.
+
+    def _fetch(self, node: str, session: Session, block: int, *, is_compared: bool) -> None:
+        is_trusted = bool(session.equal_at) or node in self._copy.header.up_to_date
+        session.fetches.append(Fetch(block, is_compared, is_trusted))
+        if is_compared and session.comparison:
+            session.comparison.unanswered += 1
+        self._network.send(node, protocol.FETCH, block)
+
+    def _fetch_damaged(self, block: int) -> bool:
+        """Ask each replica for a block once. Return whether an answer may still come."""
+        is_awaited = False
+        for node, remote in self._remotes.items():
+            if not (session := remote.session):
+                is_awaited |= node in self._record.in_sync and not remote.is_given_up
+                continue
+            if block not in session.tried:
+                session.tried.add(block)
+                self._fetch(node, session, block, is_compared=False)
+            is_awaited |= any(one.block == block for one in session.fetches)
+        return is_awaited
+
+    def _fetch_some_damaged(self) -> None:
+        """Writes and scrubs find damage too."""
+        for remote in self._remotes.values():
+            if (session := remote.session) and session.confirmed and not session.fetches:
+                for block in sorted(self._copy.damaged.keys() - session.tried)[:STEP_BLOCKS]:
+                    self._fetch_damaged(block)
+
+    def _take_fetched(self, node: str, session: Session, fetch: Fetch, theirs: Data) -> None:
+        copy, block = self._copy, fetch.block
+        ours = copy.block(block)
+        if len(theirs) != copy.block_length(block):
+            is_better = False
+        elif ours is None:
+            is_better = fetch.is_trusted or copy.is_original(block, theirs)
+        else:  # if it is not damaged, it differs by a write that was never acknowledged
+            is_unchanged = fetch.is_trusted and copy.matches_checksum(block, theirs)
+            is_better = is_unchanged and copy.is_suspect(block, ours)
+        if is_better:
+            copy.repair(block, theirs)
+            self._rewrite(block)
+            for remote in self._remotes.values():
+                if remote.session:
+                    remote.session.tried.discard(block)
+        if fetch.is_compared and session.comparison:
+            if not is_better:
+                self._send_block(node, session, block, ours)
+            session.comparison.unanswered -= 1
+            self._compare(node, session)
+
+    def _rewrite(self, block: int) -> None:
+        """Write a block to all replicas, if it is sound here."""
+        if data := self._copy.block(block):
+            self._replicate(protocol.WRITE, block * self._copy.block_bytes, len(data), data)
+
     # Time.
 
     def tick(self, now: float) -> None:
@@ -379,15 +542,20 @@ class Writer:
         self._ticks += 1
         self._grow()
         self._scrub(now)
+        self._confirm_generation()
+        self._fetch_some_damaged()
         for node, remote in self._remotes.items():
             self._watch(node, remote)
             if (session := remote.session) and (comparison := session.comparison):
                 budget = self._budget(is_scrub=bool(session.equal_at))
                 comparison.budget = min(comparison.budget, 0) + budget
                 self._compare(node, session)
+        self._note_up_to_date()
         is_due = (self._ticks - self._cleared_at) * TICK_SECONDS >= self._settings.quiet_time
         if is_due and not self._clearing and self._have_all_confirmed(1):
+            self._raise_generation()
             self._clearing = self.flush()
+            self._clearing_number = self._copy.header.history.latest[1]
             self._clear_marks()
 
     def _watch(self, node: str, remote: Remote) -> None:
@@ -413,8 +581,12 @@ class Writer:
             return
         clear = pack(Clear((self._me, *self._remotes), pack_regions(self._busy)))
         for node in self._remotes:
-            self._network.send(node, protocol.CLEAR, 0, 0, clear)
-        self._copy.clear(self._remotes, self._busy)
+            self._network.send(node, protocol.CLEAR, self._clearing_number, 0, clear)
+        self._confirm_generation()
+        history = replace(
+            self._copy.header.history, confirmed=self._confirmed, cleared=self._clearing_number
+        )
+        self._copy.clear(self._remotes, self._busy, history)
         self._busy, self._cleared_at, self._clearing = set(), self._ticks, 0
 
     def _scrub(self, now: float) -> None:
@@ -426,11 +598,26 @@ class Writer:
             copy.store(scrubbed_at=now)
         if self._is_scrubbing or self._comparisons(of_scrub=False):
             return
-        is_due = abs(now - copy.header.scrubbed_at) >= self._settings.scrub_interval
-        if not (is_due or self._has_bad_sector):
+        if abs(now - copy.header.scrubbed_at) < self._settings.scrub_interval:
             return
         for remote in self._remotes.values():
             if remote.session and remote.session.confirmed:
                 remote.session.comparison = Comparison(deque(range(copy.regions)))
-                self._is_scrubbing, self._has_bad_sector = True, False
-                self._damaged.clear()
+                self._is_scrubbing, self._scrub_at = True, 0
+        # Replicas that are about to connect are waited for.
+        if not self._is_scrubbing and all(it.is_given_up for it in self._remotes.values()):
+            self._scrub_alone(now)
+
+    def _scrub_alone(self, now: float) -> None:
+        copy, budget = self._copy, STEP_BLOCKS
+        for _ in range(SCRUB_REGIONS_MAX):
+            count = min(copy.region_blocks, copy.blocks - self._scrub_at)
+            digests, reads = copy.digests(self._scrub_at, count, budget)
+            self._scrub_at += len(digests)
+            budget -= reads
+            if self._scrub_at == copy.blocks:
+                self._scrub_at = 0
+                copy.store(scrubbed_at=now)
+                return
+            if not budget:
+                return

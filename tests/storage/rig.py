@@ -251,6 +251,7 @@ class Rig:
             nodes=ids,
             in_sync=ids,
             formatted=False,
+            has_generations=True,
         )
 
     def __enter__(self) -> Self:
@@ -304,7 +305,8 @@ class Rig:
                             node.reported = unpack_untrusted(Status, data)
                     wish, now = node.status.proposal, (self.record.epoch, self.record.revision)
                     if wish and self.has_quorum and (wish.epoch, wish.revision) == now:
-                        self.commit(in_sync=wish.in_sync)
+                        generation = wish.generation or self.record.generation
+                        self.commit(in_sync=wish.in_sync, generation=generation)
 
     def wait[T](self, look: Callable[[], T]) -> T:
         return until(look, lambda: (self.record, [node.reported for node in self.nodes]))

@@ -8,6 +8,7 @@ import random
 import pytest
 
 from swarmlet.storage.copy import Copy
+from swarmlet.storage.generations import History
 from swarmlet.storage.snapshot import Snapshot
 from tests.seeds import fresh
 from tests.storage.simulation import MemoryFile
@@ -28,7 +29,7 @@ def complete() -> list[MemoryFile]:
     copy.write(0, DATA)
     copy.flush()
     copy.store(is_complete=True, epoch=3)
-    copy.clear(["b"], set())
+    copy.clear(["b"], set(), History())
     copy.tidy()
     assert not copy.marks
     return files
@@ -75,7 +76,7 @@ def test_a_snapshot_and_its_volume_do_not_see_each_others_writes() -> None:
     rng = random.Random(fresh("snapshot")[0])
     copy = opened(complete())
     copy.trim(16, 40)
-    snapshot = Snapshot(copy, MemoryFile())
+    snapshot = Snapshot(copy, MemoryFile(), copy.read)
     models = [bytearray(copy.read(0, SIZE)) for _ in range(2)]
     for _ in range(30):
         which = rng.randrange(2)
@@ -96,7 +97,7 @@ def test_a_full_disk_ends_the_snapshot_and_not_the_volume() -> None:
         raise OSError(errno.ENOSPC, "full")
 
     copy, side = opened(complete()), MemoryFile()
-    snapshot = Snapshot(copy, side)
+    snapshot = Snapshot(copy, side, copy.read)
     side.write = refuse
     copy.write(0, b"new")
     assert (copy.read(0, 3), snapshot.is_valid) == (b"new", False)

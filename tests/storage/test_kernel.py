@@ -312,10 +312,54 @@ def test_growth_trim_snapshot_idleness_and_scrub(tmp_path: Path) -> None:
                 copy.write(b"rot")
         rig.settings["scrub_interval"] = 1.0
         rig.commit()
-        rig.wait(lambda: writer.status.repaired_blocks == 2)
+        rig.wait(lambda: {node.status.repaired_blocks for node in rig.nodes} == {1})
         assert (mount.mount() / "small").read_bytes() == data[: 2 * MIB]
         assert_clean(mount)
         assert_equal_copies(rig)
+
+
+@in_own_mounts
+def test_a_read_of_a_damaged_block_is_repaired_or_fails(tmp_path: Path) -> None:
+    data = os.urandom(MIB)
+    with Rig(tmp_path, 2, 32 * MIB, quiet_time=0.25) as rig:
+        mount = rig.format()
+        put(mount.directory / "file", data)
+
+        def read_after_rot(*nodes: Node) -> bytes:
+            mount.unmount()
+            until(lambda: not any(map(has_marks, rig.nodes)))
+            for node in nodes:
+                with (node.directory / "data").open("r+b") as copy:
+                    copy.seek(copy.read().index(data[MIB // 2 :][:4096]))
+                    copy.write(b"rot")
+            return (mount.mount() / "file").read_bytes()
+
+        assert read_after_rot(rig.nodes[0]) == data
+        rig.wait(lambda: rig.nodes[0].status.repaired_blocks == 1)
+        with pytest.raises(OSError, match="Input/output"):
+            read_after_rot(*rig.nodes)
+        rig.wait(lambda: all(node.status.damaged_blocks == 1 for node in rig.nodes))
+        (mount.directory / "file").unlink()
+        run("sync", "-f", mount.directory)
+        run("fstrim", mount.directory)
+        rig.wait(lambda: not any(node.status.damaged_blocks for node in rig.nodes))
+
+
+@in_own_mounts
+def test_a_disk_that_hangs_counts_as_failed_until_it_answers(tmp_path: Path) -> None:
+    with Rig(tmp_path, 1, 32 * MIB, disk_bytes=64 * MIB, hang_time=1.0) as rig:
+        (node,) = rig.nodes
+        mount = rig.format()
+        with closing(Load(mount.directory, tmp_path)) as load:
+            load.goes_on()
+            run("fsfreeze", "--freeze", node.disk)
+            try:
+                rig.wait(lambda: node.status.state == State.FAILED)
+                assert node.status.error == "the disk does not answer"
+            finally:
+                run("fsfreeze", "--unfreeze", node.disk)
+            rig.wait_in_sync()
+            load.goes_on()
 
 
 def test_only_the_writer_that_the_record_names_is_admitted(tmp_path: Path) -> None:

@@ -5,33 +5,39 @@ from __future__ import annotations
 import inspect
 import sys
 import textwrap
+from collections import Counter
+from functools import partial
 
 import pytest
 
 from swarmlet.storage import protocol
 from swarmlet.storage.control import State
 from swarmlet.storage.copy import Copy
+from swarmlet.storage.generations import History
 from swarmlet.storage.member import Member
 from swarmlet.storage.replica import Replica
 from swarmlet.storage.writer import Writer
 from tests.seeds import IS_LONG, fresh
+from tests.storage import test_generations
 from tests.storage.simulation import Violation, World, simulate
 
 pytestmark = pytest.mark.level3
 
 
 def test_no_flushed_write_is_lost_and_all_copies_become_equal() -> None:
-    flushes = 0
+    flushes, faults = 0, Counter[str]()
     for seed in fresh("volumes", 20_000 if IS_LONG else 200):
         try:
-            flushes += simulate(seed).flush_count
+            world = simulate(seed)
         except Exception as exc:
             exc.add_note(f"simulate({seed})")
             raise
+        flushes, faults = flushes + world.flush_count, faults + world.faults
     assert flushes > 1000
+    assert {*faults} == {"hang", "rot", "old writer", "old replica", "inconsistent promotion"}
 
 
-# Two orders of events that random runs meet only rarely.
+# Orders of events that random runs meet only rarely.
 
 
 def test_an_old_writer_cannot_overwrite_a_successor_that_forgot_its_promotion() -> None:
@@ -73,6 +79,29 @@ def test_a_write_just_before_a_copy_joins_reaches_it() -> None:
     world.deliver(10)
     world.decide(world.proposals[0])
     assert (world.record.in_sync, world.flush_count) == (("a", "b"), 0)
+
+
+@pytest.mark.parametrize("fault", ["an old image", "no files"])
+def test_a_lone_writer_does_not_go_on_with(fault: str) -> None:
+    world = World(0, 2)
+    writer, replica = world.format()
+    world.put(writer, 0)
+    world.run_calmly(2)
+    writer.take_image()
+    replica.kill()
+    world.run_calmly(20)
+    writer.kill()
+    writer.start()
+    world.put(writer, 0)
+    world.run_calmly(3)
+    if fault == "no files":
+        writer.lose_directory()
+    else:
+        writer.restore_image()
+    writer.start()
+    world.put(writer, 4)
+    assert writer.member
+    assert writer.member.state == (State.EMPTY if fault == "no files" else State.OUTDATED)
 
 
 #: A method, a piece of its source, and what takes the place of that piece.
@@ -127,7 +156,7 @@ REMOVALS: dict[str, list[Edit]] = {
         (
             Writer,
             "_regions_to_compare",
-            "not (welcome.tracks_writer and node in copy.header.tracked)",
+            "not self._marks_suffice(node, welcome)",
             "not welcome.is_complete",
         )
     ],
@@ -158,6 +187,29 @@ REMOVALS: dict[str, list[Edit]] = {
     "8: a lost copy is not replaced by an empty one": [
         (Member, "update", "and not record.formatted", "")
     ],
+    "8: a copy that catches up is marked": [(Replica, "receive", "is_inconsistent=True", "")],
+    "9: an old image is compared in full": [
+        (History, "marks_suffice", ">= max(self.cleared, other.cleared)", ">= 0")
+    ],
+    "9: a writer looks at its replicas' generations": [
+        (Writer, "_begin", "self._missing_from(welcome)", "None")
+    ],
+    "9: a copy looks at the record's generation": [
+        (Member, "update", "if is_listed and", "if False and")
+    ],
+    "10: reads are checked": [
+        (Copy, "_read_within", "self.block(block)", "self.unchecked_block(block)")
+    ],
+    "10: a block is checked before a part is overwritten": [
+        (Copy, "_prepare", "self._check_before_write(edge // self.block_bytes)", "pass")
+    ],
+    "10: damage is not passed on as data": [
+        (Writer, "_send_block", "if is_damaged and", "if False and")
+    ],
+    "10: only a copy that is up to date repairs a suspect block": [
+        (Writer, "_make_equal", "node in copy.header.up_to_date and", ""),
+        (Writer, "_take_fetched", "fetch.is_trusted and copy.matches", "copy.matches"),
+    ],
 }
 
 
@@ -182,6 +234,9 @@ def run_everything() -> None:
     for scenario in (
         test_an_old_writer_cannot_overwrite_a_successor_that_forgot_its_promotion,
         test_a_write_just_before_a_copy_joins_reaches_it,
+        partial(test_a_lone_writer_does_not_go_on_with, "an old image"),
+        partial(test_a_lone_writer_does_not_go_on_with, "no files"),
+        test_generations.test_a_writer_from_an_old_image_gives_way_to_the_newer_copy,
     ):
         try:
             scenario()

@@ -1,8 +1,7 @@
-"""What the writer does in calm runs of the simulation: waiting, catching up and scrubbing."""
+"""What the writer does in calm runs of the simulation: waiting and catching up."""
 
 from __future__ import annotations
 
-import errno
 from dataclasses import replace
 
 import pytest
@@ -31,17 +30,6 @@ def contents(node: Node) -> bytes:
     return bytes(node.files[0].cached)
 
 
-def damage(node: Node, offset: int, file: int = 0) -> None:
-    node.files[file].cached[offset] ^= 0x80
-    node.files[file].sync()
-
-
-def scrub(world: World) -> None:
-    world.settings = replace(SETTINGS, scrub_interval=1000)
-    world.now += 1000
-    world.run_calmly(20)
-
-
 def test_without_managers_a_flush_waits_for_a_missing_copy_and_does_not_fail() -> None:
     world, (writer, replica) = filled()
     replica.kill()
@@ -52,7 +40,8 @@ def test_without_managers_a_flush_waits_for_a_missing_copy_and_does_not_fail() -
     world.run_calmly(5, has_quorum=False)
     assert world.flush_count == 1
     assert writer.writer
-    assert writer.writer.proposal() is None
+    proposal = writer.writer.proposal()
+    assert proposal is None or proposal.in_sync == ("a", "b")
 
 
 def test_with_manual_failover_the_writer_goes_on_alone() -> None:
@@ -117,66 +106,36 @@ def test_a_rebuild_keeps_to_its_rate_and_holds_up_no_flush() -> None:
     assert (world.record.in_sync, contents(lost)) == (("a", "b"), contents(writer))
 
 
+def test_a_stale_copy_is_inconsistent_from_its_first_new_block_until_its_last() -> None:
+    world, (writer, stale) = filled()
+    stale.kill()
+    world.run_calmly(20)
+    world.put(writer, *range(0, SIZE, SECTOR))
+    old, states = contents(stale), []
+    stale.start()
+    while "b" not in world.record.in_sync:
+        assert stale.copy
+        state = stale.copy.header.is_inconsistent, contents(stale) == old
+        states += [state] * (state not in states)
+        world.tick(writer)
+        world.deliver(1)
+        while world.proposals:
+            world.decide(world.proposals[0])
+    assert states == [(False, True), (True, False), (False, False)]
+
+
 def test_after_a_forced_promotion_the_other_copy_gives_up_its_newer_data() -> None:
     world, (first, stale) = filled()
     stale.kill()
     world.run_calmly(20)
     world.put(first, 0)
-    world.check = lambda: None  # the operator accepts the loss
-    world.commit(epoch=2, writer="b", in_sync=("b",))
+    world.run_calmly(10)
+    world.force("b")
     stale.start()
     old = contents(stale)
     assert contents(first) != old
     world.run_calmly(10)
     assert (world.record.in_sync, contents(first)) == (("a", "b"), old)
-
-
-@pytest.mark.parametrize("count", [2, 3])
-def test_a_scrub_tells_by_the_checksums_which_copy_is_damaged(count: int) -> None:
-    world, nodes = filled(count)
-    good = contents(nodes[0])
-    damage(nodes[0], 0)
-    damage(nodes[1], 2 * BLOCK)
-    damage(nodes[0], 4 * 4, file=2)  # the checksum of a sound block
-    nodes[0].files[0].punch(5 * BLOCK, BLOCK)
-    for node in nodes[:-1]:
-        damage(node, 7 * BLOCK)
-    scrub(world)
-    assert {contents(node) for node in nodes} == {good}
-    assert nodes[0].writer
-    assert (nodes[0].writer.repaired_blocks, nodes[0].writer.damaged_blocks) == (5, 0)
-    world.sent.clear()
-    world.run_calmly(20)
-    assert protocol.COMPARE not in world.sent
-
-
-def test_a_sector_that_cannot_be_read_is_repaired_without_waiting_for_the_next_scrub() -> None:
-    world, (writer, replica) = filled()
-    file, read = writer.files[0], writer.files[0].read
-
-    def read_unless_bad(offset: int, length: int) -> bytes:
-        if offset == 0 and file.cached[0]:
-            raise OSError(errno.EIO, "a bad sector")
-        return read(offset, length)
-
-    damage(writer, 0)
-    file.read = read_unless_bad
-    assert writer.writer
-    with pytest.raises(OSError, match="a bad sector"):
-        writer.writer.read(0, SIZE)
-    world.run_calmly(10)
-    assert writer.writer.read(0, SIZE) == contents(replica)
-
-
-def test_a_block_that_is_damaged_everywhere_is_reported_and_left_alone() -> None:
-    world, (writer, replica) = filled()
-    damage(writer, 0)
-    damage(replica, 1)
-    before = contents(writer), contents(replica)
-    scrub(world)
-    assert writer.writer
-    assert (writer.writer.repaired_blocks, writer.writer.damaged_blocks) == (0, 1)
-    assert (contents(writer), contents(replica)) == before
 
 
 @pytest.mark.parametrize("kind", range(40))
