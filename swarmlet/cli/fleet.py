@@ -13,7 +13,7 @@ from swarmlet.cli.common import (
     quiet_option,
     read_password,
 )
-from swarmlet.cli.declare import Choice, File, Parsed, argument, command, option, pass_app
+from swarmlet.cli.declare import Between, Choice, File, Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import inspect_each, parse_time, show
 from swarmlet.docker.parsing import parse_pair
 from swarmlet.docker.units import human_age
@@ -77,31 +77,42 @@ def _wait_for_process(app: App) -> str:
     return str(error)
 
 
-def _show_token(made: Mapping[str, str]) -> None:
+def _show_token(made: Mapping[str, str], name: str | None = None) -> None:
     left = human_age(parse_time(made["ExpiresAt"]) - time.time() + 30).lower()
-    emit(f"To add a site within {left}, run this on one of its managers:\n")
-    emit(f"    swarmlet fleet join {made['Token']} --name NAME")
+    emit(f"To add {name or 'a site'} within {left}, run this on one of its managers:\n")
+    emit(f"    swarmlet fleet join {made['Token']} --name {name or 'NAME'}")
 
 
 @command()
 @option("--ttl", type=DURATION, default="24h", help="How long it is valid (default: 24h).")
+@option("--name", help="Admit only a site of this name.")
+@option("--label", "labels", type=PAIR, multiple=True, help="Give its sites this label.")
+@option("--uses", type=Between(1), help="How many sites may join (default: any number).")
 @option("--rotate", is_flag=True, help="Revoke all earlier tokens. Sites that have joined stay.")
 @option("-q", "--quiet", is_flag=True, help="Print only the token.")
 @pass_app
-def token(app: App, ttl: int, rotate: bool, quiet: bool) -> None:
-    """Print a token with which any number of sites can join, until it expires.
+def token(
+    app: App, ttl: int, name: str | None, labels: Pairs, uses: int | None, rotate: bool, quiet: bool
+) -> None:
+    """Print a token with which sites can join, until it expires.
 
-    swarmlet fleet token --ttl 1h
+    With --name or --label, a site cannot choose any labels of its own.
+
+    swarmlet fleet token --name shop07 --label region=north --uses 1
     """
-    made = app.client.post(f"{PATH}/token", {"TTL": ttl, "Rotate": rotate})
+    limits = {"Name": name, "Labels": dict(labels), "Uses": uses}
+    body = {"TTL": ttl, "Rotate": rotate} | {key: value for key, value in limits.items() if value}
+    if name == "":
+        raise Misuse("--name is empty")
+    made = app.client.post(f"{PATH}/token", body)
     if quiet:
         emit(made["Token"])
     else:
-        _show_token(made)
+        _show_token(made, name)
 
 
 @command()
-@option("--name", required=True, help="The name of this site in the fleet.")
+@option("--name", default="", help="The name of this site in the fleet, unless the token has one.")
 @option("--label", "labels", type=PAIR, multiple=True, help="Set a label, such as region=north.")
 @option("--view-only", is_flag=True, help="Allow the hub only to view this site.")
 @argument("token")
@@ -117,7 +128,7 @@ def join(app: App, token: str, name: str, labels: Pairs, view_only: bool) -> Non
     body = {"Token": token, "Name": name, "Labels": dict(labels), "ViewOnly": view_only}
     app.client.post(f"{PATH}/join", body)
     error = _wait_for_process(app)
-    emit(f"This swarm has joined the fleet as {name}.")
+    emit(f"This swarm has joined the fleet as {app.client.get(PATH)['Name']}.")
     if error:
         complain(f"swarmlet: it has no link to the hub yet: {error}")
 
@@ -252,12 +263,18 @@ def _read_variables(file: IO[bytes]) -> dict[str, str]:
         raise Failure(f"--env-file: {exc}") from None
 
 
-@command(help="Remove sites at once. Their services go on.\n\nswarmlet fleet rm shop07")
+@command()
 @_sites
 @pass_app
 def rm(app: App, names: tuple[str, ...]) -> None:
+    """Remove sites at once, and revoke all join tokens. The sites' services go on.
+
+    swarmlet fleet rm shop07
+    """
+
     def remove(name: str) -> None:
         app.client.delete(f"{PATH}/sites/{name}")
         emit(name)
 
     for_each(names, remove)
+    progress("All join tokens are revoked; `swarmlet fleet token` prints a new one.")

@@ -90,6 +90,7 @@ def who(by: Mapping[str, str]) -> str:
         "socket": f"{name} (on {detail})",
         "tcp": f"{name} (TCP to {detail})",
         "fleet": f"{name} (at the hub)",
+        "site": f"{name} (site, token {detail})" if detail else f"{name} (site)",
         "anonymous": "(invited)",
     }
     return forms.get(by["Via"], name)

@@ -118,7 +118,7 @@ def fingerprint(certificate: str | bytes) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """A join token. The hub stores none: it checks the signature."""
+    """A join token. api/fleet/tokens.py says how the hub checks it."""
 
     addresses: tuple[str, ...]
     fingerprint: str  # of the hub's certificate

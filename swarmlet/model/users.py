@@ -35,6 +35,7 @@ class Via(enum.StrEnum):
     TCP = "tcp"
     ANONYMOUS = "anonymous"
     FLEET = "fleet"  # a user of this site's hub
+    SITE = "site"  # a site that joins or leaves this hub
 
 
 @dataclass(frozen=True, slots=True)

@@ -152,7 +152,7 @@ class Hub:
             elif site is None:
                 answer = {"Error": "the hub does not know this site, or has removed it"}
             elif action == "leave":
-                await self._daemon.ask("DELETE", f"/swarmlet/fleet/sites/{site.name}")
+                await self._daemon.ask("POST", f"/swarmlet/fleet/sites/{site.name}/leave")
             elif action != "link":
                 answer = {"Error": "the hub does not know this request; upgrade it"}
         except ClientError as exc:

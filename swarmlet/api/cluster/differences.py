@@ -25,6 +25,7 @@ from swarmlet.model import (
     Difference,
     Fleet,
     FleetSite,
+    FleetToken,
     FloatingIp,
     FollowedStack,
     HistoryEntry,
@@ -42,7 +43,7 @@ from swarmlet.model import (
     User,
 )
 from swarmlet.model.proxies import write_proxy
-from swarmlet.model.users import Caller
+from swarmlet.model.users import Caller, Via
 from swarmlet.util.records import dataclass
 
 #: Differences of one entry, and the characters of a field's path or value.
@@ -88,13 +89,17 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
         case FollowedStack():
             hidden = {"Credentials": _Hidden(dict(row.credentials))} if row.credentials else {}
             timing = {"Every": row.every, "Window": row.window, "CorrectDrift": row.corrects_drift}
-            return row.id, {**row.settings, **timing, **hidden}
+            grants = {"Grants": dict.fromkeys(row.grants, "granted")}
+            return row.id, {**row.settings, **timing, **hidden, **grants}
         case Fleet():
             settings = {"Addresses": list(row.addresses), "ViewOnly": row.view_only}
             return row.site or "hub", settings | {"JoinTokens": _Hidden(row.token_key)}
         case FleetSite():
             variables = {name: _Hidden(value) for name, value in row.variables.items()}
             return row.id, {"Labels": dict(row.labels), "Variables": variables}
+        case FleetToken():
+            limits = {"Site": row.site, "Labels": dict(row.labels), "Uses": row.uses_max or None}
+            return row.short_id, limits | {"ExpiresAt": timestamp(row.expires_at)}
         case Rollout():
             return row.id, {"Revision": row.number, "Phase": str(row.phase)}
         case FloatingIp():
@@ -124,10 +129,12 @@ def _entries(draft: Draft, caller: Caller, now: float) -> Iterator[HistoryEntry]
                 continue
         elif after:
             action, differences = "create", differences_between({}, _summary(new, after[1]))
-        elif before and not isinstance(old, Invitation):  # those are used up, or expire
+        elif before and not isinstance(old, Invitation | FleetToken):  # used up, or expired
             action = "remove"
         else:
             continue
+        if caller.via is Via.SITE:
+            action = "join" if after else "leave"
         yield HistoryEntry(
             id="",
             created_at=now,

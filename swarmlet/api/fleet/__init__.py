@@ -1,6 +1,7 @@
 """A fleet: one swarm is the hub, and other swarms, its sites, keep a link to it (addons/fleet).
 
-    routes.py         founding, joining and leaving a fleet, its tokens, and the list of sites
+    routes.py         founding, joining and leaving a fleet, and the list of sites
+    tokens.py         join tokens; admits and removes sites
     tunnels.py        the API of a site, through the hub
     deployments.py    the stacks that the hub gives to its sites; manager/rollouts.py has the rules
     upgrades.py       the releases of swarmlet that it gives to them in the same way

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from swarmlet.api.http.call import Call
 from swarmlet.http.exchange import ApiError
-from swarmlet.model import Fleet, Table
+from swarmlet.manager.errors import NotFound
+from swarmlet.model import Fleet, FleetSite, Table
 
 
 def fleet_of(call: Call) -> Fleet | None:
@@ -18,3 +19,12 @@ def the_hub(call: Call) -> Fleet:
     if fleet.site:
         raise ApiError(409, f"this swarm is the site {fleet.site}; run this on its hub")
     return fleet
+
+
+def the_site(call: Call) -> FleetSite:
+    """The one that the call's path names. Raises ApiError, NotFound."""
+    the_hub(call)
+    found: FleetSite | None = call.view.state.find(Table.FLEET_SITE, call.params["name"])
+    if found is None:
+        raise NotFound("site", call.params["name"])
+    return found

@@ -2,60 +2,54 @@
 
 GET                       {"Role": "hub", "site" or "", "Name", "Addresses", "ViewOnly", "Error"}
 POST .../init             {"Addresses", "Listen"}: become a hub, or change its addresses
-POST .../token            {"TTL", "Rotate"} -> {"Token", "ExpiresAt"}
 POST .../join             {"Token", "Name", "Labels", "ViewOnly"}: become a site
 POST .../access           {"ViewOnly"}, on a site
 POST .../leave            -> {"Warnings"}
 GET .../sites             the sites with their reports, those with problems first
-GET, DELETE .../sites/{name}
+GET .../sites/{name}
 POST .../sites/{name}/labels, variables    {"Add", "Remove"}
 
-For the fleet's process: GET .../credentials, and POST .../sites with the greeting of a new site.
+For the fleet's process: GET .../credentials. tokens.py admits and removes sites.
 """
 
 from __future__ import annotations
 
 import base64
-import hmac
 import secrets
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.api.fleet import deployments, images, processclient, siteupgrade, tunnels, upgrades
+from swarmlet.api.fleet import (
+    deployments,
+    images,
+    processclient,
+    siteupgrade,
+    tokens,
+    tunnels,
+    upgrades,
+)
 from swarmlet.api.fleet.conditions import write_site, write_sites
-from swarmlet.api.fleet.records import fleet_of, the_hub
+from swarmlet.api.fleet.records import fleet_of, the_hub, the_site
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
 from swarmlet.cluster.state import Draft
-from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.manager import levels
-from swarmlet.manager.errors import NotFound, Unavailable
+from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.fleet import check_in_no_fleet, check_no_sites
-from swarmlet.manager.kinds import Delete
 from swarmlet.manager.view import View
-from swarmlet.model import Fleet, FleetSite, Table
+from swarmlet.model import Fleet, Table
 from swarmlet.model.objects import SINCE
 from swarmlet.model.proxies import parse_listen
-lazy from swarmlet.identity.fleetca import BadRequest, new_hub, new_request, sign_untrusted
+lazy from swarmlet.identity.fleetca import new_hub, new_request
 lazy from swarmlet.model import fleet as rules
 
 _PATH = "/swarmlet/fleet"
-DAY = 86_400.0
-TTL_DEFAULT, TTL_MAX = DAY, 366 * DAY
 #: Both are below the time that a node waits for the leader's answer.
 JOIN_SECONDS, LEAVE_SECONDS = 45.0, 10.0
-
-
-def _site(call: Call) -> FleetSite:
-    the_hub(call)
-    found: FleetSite | None = call.view.state.find(Table.FLEET_SITE, call.params["name"])
-    if found is None:
-        raise NotFound("site", call.params["name"])
-    return found
 
 
 async def inspect(call: Call) -> Answer:
@@ -81,6 +75,7 @@ async def leave(call: Call) -> list[str]:
     def step(view: View, draft: Draft) -> None:
         check_no_sites(view.state)
         draft.delete(fleet)
+        tokens.delete_all(draft)
         _drop_orders(draft)
 
     await call.control.change(step)
@@ -140,39 +135,6 @@ async def init(call: Call) -> None:
     await call.control.put(replace(fleet, addresses=addresses, listen=listen))
 
 
-async def token(call: Call) -> Answer:
-    fields = Fields(await call.request.body.json())
-    ttl, rotate = fields.seconds("TTL", TTL_DEFAULT), fields.flag("Rotate")
-    fields.done()
-    if not 1 <= ttl <= TTL_MAX:
-        raise SpecError("TTL", "must be from 1 second to 366 days")
-    hub, end = the_hub(call), int(call.view.now + ttl)
-    if rotate:
-        await call.control.put(hub := replace(hub, token_key=secrets.token_bytes(32)))
-    pin, signature = rules.fingerprint(hub.certificate), rules.sign_expiry(hub.token_key, end)
-    text = rules.Token(hub.addresses, pin, end, signature).text()
-    return json_response({"Token": text, "ExpiresAt": timestamp(end)})
-
-
-async def admit(call: Call) -> Answer:
-    """All of the body is a stranger's, so the token is checked first."""
-    hub, fields = the_hub(call), Fields(await call.request.body.json())
-    given = rules.parse_token(fields.text("Token"))
-    advice = "`swarmlet fleet token` on the hub prints a new one"
-    if not hmac.compare_digest(given.signature, rules.sign_expiry(hub.token_key, given.expires_at)):
-        raise ApiError(403, f"the token has been revoked or is not this hub's; {advice}")
-    if given.expires_at < call.view.now:
-        raise ApiError(403, f"the token has expired; {advice}")
-    name = rules.check_site_name(fields.text("Name"))
-    labels = rules.check_labels(fields.text_map("Labels"))
-    try:
-        certificate = sign_untrusted(hub.certificate, hub.key, name, fields.blob("Request"))
-    except BadRequest as exc:
-        raise SpecError("Request", str(exc)) from None
-    await call.control.put(FleetSite(id=name, certificate=certificate, labels=labels))
-    return json_response({"Certificate": certificate}, 201)
-
-
 async def list_sites(call: Call) -> Answer:
     the_hub(call)
     found = await processclient.state(call.node)
@@ -181,17 +143,13 @@ async def list_sites(call: Call) -> Answer:
 
 async def inspect_site(call: Call) -> Answer:
     return json_response(
-        write_site(_site(call), await processclient.state(call.node), call.view.now)
+        write_site(the_site(call), await processclient.state(call.node), call.view.now)
     )
-
-
-async def remove_site(call: Call) -> None:
-    await call.control.delete(Delete(table=Table.FLEET_SITE, ids=(_site(call).id,)))
 
 
 async def label_site(call: Call) -> None:
     fields = Fields(await call.request.body.json())
-    added, removed, site = fields.text_map("Add"), fields.texts("Remove"), _site(call)
+    added, removed, site = fields.text_map("Add"), fields.texts("Remove"), the_site(call)
     fields.done()
     if missing := [key for key in removed if key not in site.labels]:
         raise ApiError(400, f"site {site.id} has no label {missing[0][:70]!r}")
@@ -201,7 +159,7 @@ async def label_site(call: Call) -> None:
 
 async def set_variables(call: Call) -> None:
     fields = Fields(await call.request.body.json())
-    added, removed, site = fields.text_map("Add"), fields.texts("Remove"), _site(call)
+    added, removed, site = fields.text_map("Add"), fields.texts("Remove"), the_site(call)
     fields.done()
     if missing := [name for name in removed if name not in site.variables]:
         raise ApiError(400, f"site {site.id} has no variable {missing[0][:70]!r}")
@@ -216,16 +174,15 @@ async def set_variables(call: Call) -> None:
 
 async def join(call: Call) -> None:
     fields = Fields(await call.request.body.json())
-    given, name = (
-        rules.parse_token(fields.text("Token")),
-        rules.check_site_name(fields.text("Name")),
-    )
+    given, name = rules.parse_token(fields.text("Token")), fields.text("Name")
+    if name:
+        rules.check_site_name(name)
     labels, view_only = rules.check_labels(fields.text_map("Labels")), fields.flag("ViewOnly")
     fields.done()
     # Before the hub takes the name.
     check_in_no_fleet(fleet_of(call))
     levels.require(call.view.state, SINCE[Table.FLEET], "fleets")
-    request, key = new_request(name)
+    request, key = new_request(name or "site")
     greeting = {"Action": "join", "Token": given.text(), "Name": name, "Labels": dict(labels)}
     answer = await processclient.ask_hub(
         {"Addresses": given.addresses, "Fingerprint": given.fingerprint},
@@ -234,7 +191,7 @@ async def join(call: Call) -> None:
     )
     await call.control.put(
         Fleet(
-            site=name,
+            site=rules.check_site_name(answer.get("Name", name)),
             addresses=given.addresses,
             hub_certificate=answer["HubCertificate"],
             certificate=answer["Certificate"],
@@ -263,17 +220,15 @@ async def set_access(call: Call) -> None:
 ROUTES = (
     Route("GET", _PATH, inspect, Right.MANAGE),
     Route("POST", f"{_PATH}/init", Once(init, 204), Right.MANAGE),
-    Route("POST", f"{_PATH}/token", token, Right.MANAGE),
     Route("POST", f"{_PATH}/join", Once(join, 204), Right.MANAGE),
     Route("POST", f"{_PATH}/access", Once(set_access, 204), Right.MANAGE),
     Route("POST", f"{_PATH}/leave", Once(leave, 200, lambda _: {"Warnings": []}), Right.MANAGE),
     Route("GET", f"{_PATH}/credentials", credentials, Right.RELAY),
     Route("GET", f"{_PATH}/sites", list_sites, Right.MANAGE),
-    Route("POST", f"{_PATH}/sites", admit, Right.MANAGE),
     Route("GET", f"{_PATH}/sites/{{name}}", inspect_site, Right.MANAGE),
-    Route("DELETE", f"{_PATH}/sites/{{name}}", Once(remove_site, 204), Right.MANAGE),
     Route("POST", f"{_PATH}/sites/{{name}}/labels", Once(label_site, 204), Right.MANAGE),
     Route("POST", f"{_PATH}/sites/{{name}}/variables", Once(set_variables, 204), Right.MANAGE),
+    *tokens.ROUTES,
     *tunnels.ROUTES,
     *deployments.ROUTES,
     *images.ROUTES,

@@ -1,0 +1,181 @@
+"""/swarmlet/fleet: join tokens, and the sites that join and leave.
+
+POST .../token            {"TTL", "Rotate", "Name", "Labels", "Uses"} -> {"Token", "ExpiresAt"}
+DELETE .../sites/{name}   also revokes all tokens
+
+For the fleet's process: POST .../sites with the greeting of a new site, and POST
+.../sites/{name}/leave.
+
+The hub's key signs a plain token, which is not stored. One with a name, labels or a number of uses
+is random, and has a record. Both look the same to a site, so one of an older release can use them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import secrets
+from dataclasses import replace
+
+from swarmlet.api.fleet.records import the_hub, the_site
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.idempotency import Once
+from swarmlet.api.http.rights import Right
+from swarmlet.cluster.state import Draft
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.http.exchange import Answer, ApiError, json_response
+from swarmlet.manager import levels
+from swarmlet.manager.fleet import SITES_MAX, admit_site
+from swarmlet.manager.kinds import Delete
+from swarmlet.manager.view import View
+from swarmlet.model import Fleet, FleetSite, FleetToken, Table
+from swarmlet.model.objects import SINCE
+from swarmlet.model.users import Caller, UserRole, Via
+lazy from swarmlet.identity.fleetca import BadRequest, sign_untrusted
+lazy from swarmlet.model import fleet as rules
+
+_PATH = "/swarmlet/fleet"
+DAY = 86_400.0
+TTL_DEFAULT, TTL_MAX = DAY, 366 * DAY
+ADVICE = "`swarmlet fleet token` on the hub prints a new one"
+
+
+def _id_of(signature: bytes, expires_at: int) -> str:
+    return hashlib.sha256(signature + expires_at.to_bytes(5)).hexdigest()[:32]
+
+
+def delete_all(draft: Draft) -> None:
+    for row in draft.state.rows(Table.FLEET_TOKEN).values():
+        draft.delete(row)
+
+
+def _revoke_all(draft: Draft, key: bytes, now: float) -> None:
+    if (hub := draft.find(Table.FLEET, "fleet")) is None:
+        raise ApiError(409, "this swarm is no longer the hub of a fleet")
+    draft.put(replace(hub, token_key=key, updated_at=now))
+    delete_all(draft)
+
+
+async def create(call: Call) -> Answer:
+    fields = Fields(await call.request.body.json())
+    ttl, rotate = fields.seconds("TTL", TTL_DEFAULT), fields.flag("Rotate")
+    name, uses = fields.text("Name"), fields.integer("Uses", least=0)
+    labels = rules.check_labels(fields.text_map("Labels"))
+    fields.done()
+    if not 1 <= ttl <= TTL_MAX:
+        raise SpecError("TTL", "must be from 1 second to 366 days")
+    if uses > SITES_MAX:
+        raise SpecError("Uses", f"a fleet has at most {SITES_MAX} sites")
+    hub, end = the_hub(call), int(call.view.now + ttl)
+    key = secrets.token_bytes(32) if rotate else hub.token_key
+    signature, row = rules.sign_expiry(key, end), None
+    if name or labels or uses:
+        what = "tokens with a name, labels or a number of uses"
+        levels.require(call.view.state, SINCE[Table.FLEET_TOKEN], what)
+        signature = secrets.token_bytes(len(signature))
+        site = name and rules.check_site_name(name)
+        row = FleetToken(
+            id=_id_of(signature, end), expires_at=end, site=site, labels=labels, uses_max=uses
+        )
+
+    def step(view: View, draft: Draft) -> None:
+        stored = view.state.rows(Table.FLEET_TOKEN).values()
+        ended = [one for one in stored if one.expires_at < view.now or one.is_used_up]
+        if rotate:
+            _revoke_all(draft, key, view.now)
+        elif len(stored) - len(ended) >= SITES_MAX:
+            raise ApiError(409, f"{SITES_MAX} such tokens are valid; --rotate revokes them")
+        else:
+            for one in ended:
+                draft.delete(one)
+        if row:
+            draft.put(replace(row, created_at=view.now, updated_at=view.now))
+
+    if rotate or row:
+        await call.control.change(step)
+    text = rules.Token(hub.addresses, rules.fingerprint(hub.certificate), end, signature).text()
+    return json_response({"Token": text, "ExpiresAt": timestamp(end)})
+
+
+def _check_token(view: View, given: rules.Token) -> FleetToken | None:
+    """Return its record, if it has one. Raises ApiError unless it admits a site now."""
+    hub: Fleet | None = view.state.find(Table.FLEET, "fleet")
+    row: FleetToken | None = view.state.find(
+        Table.FLEET_TOKEN, _id_of(given.signature, given.expires_at)
+    )
+    signature = rules.sign_expiry(hub.token_key, given.expires_at) if hub else b""
+    if row is None and not hmac.compare_digest(given.signature, signature):
+        raise ApiError(403, f"the token has been revoked or is not this hub's; {ADVICE}")
+    if given.expires_at < view.now:
+        raise ApiError(403, f"the token has expired; {ADVICE}")
+    if row and row.is_used_up:
+        raise ApiError(403, f"the token has been used as often as it allows; {ADVICE}")
+    return row
+
+
+def _asked_site(fields: Fields, token: FleetToken | None) -> FleetSite:
+    """A token with a name or labels fixes all labels: they decide which stacks a site gets."""
+    name = fields.text("Name") or (token.site if token else "")
+    if not name:
+        raise SpecError("Name", "this token does not name the site; give --name")
+    labels = rules.check_labels(fields.text_map("Labels"))
+    if token and token.site not in ("", name):
+        raise ApiError(403, f"the token is for the site {token.site}; leave out --name")
+    if token and (token.site or token.labels):
+        if not labels.items() <= token.labels.items():
+            raise ApiError(403, "the token fixes the site's labels; leave out --label")
+        labels = frozendict(token.labels)
+    return FleetSite(id=rules.check_site_name(name), labels=labels)
+
+
+def _by_site(call: Call, name: str, token: FleetToken | None = None) -> Call:
+    """The history names the site, and not root, as whom the fleet's process calls."""
+    caller = Caller(name, UserRole.ADMIN, Via.SITE, token.short_id if token else "")
+    return replace(call, request=replace(call.request, caller=caller))
+
+
+async def admit(call: Call) -> Answer:
+    """All of the body is a stranger's, so the token is checked first."""
+    hub, fields = the_hub(call), Fields(await call.request.body.json())
+    given = rules.parse_token(fields.text("Token"))
+    site = _asked_site(fields, token := _check_token(call.view, given))
+    try:
+        certificate = sign_untrusted(hub.certificate, hub.key, site.id, fields.blob("Request"))
+    except BadRequest as exc:
+        raise SpecError("Request", str(exc)) from None
+
+    def step(view: View, draft: Draft) -> None:
+        if row := _check_token(view, given):  # another site may have been faster
+            draft.put(replace(row, uses=row.uses + 1, updated_at=view.now))
+        admit_site(view.state, site, view.state.find(Table.FLEET_SITE, site.id))
+        draft.put(replace(site, certificate=certificate, created_at=view.now, updated_at=view.now))
+
+    await _by_site(call, site.id, token).control.change(step)
+    return json_response({"Certificate": certificate, "Name": site.id}, 201)
+
+
+async def remove_site(call: Call) -> None:
+    """Whoever has the site may have a token, too."""
+    site, key = the_site(call), secrets.token_bytes(32)
+
+    def step(view: View, draft: Draft) -> None:
+        draft.delete(view.state.find(Table.FLEET_SITE, site.id) or site)
+        _revoke_all(draft, key, view.now)
+
+    await call.control.change(step)
+
+
+async def let_leave(call: Call) -> None:
+    """It revokes nothing, or any site could spoil the tokens of others."""
+    site = the_site(call)
+    await _by_site(call, site.id).control.delete(Delete(table=Table.FLEET_SITE, ids=(site.id,)))
+
+
+ROUTES = (
+    Route("POST", f"{_PATH}/token", create, Right.MANAGE),
+    Route("POST", f"{_PATH}/sites", admit, Right.MANAGE),
+    Route("DELETE", f"{_PATH}/sites/{{name}}", Once(remove_site, 204), Right.MANAGE),
+    Route("POST", f"{_PATH}/sites/{{name}}/leave", Once(let_leave, 204), Right.MANAGE),
+)
