@@ -23,7 +23,7 @@ from swarmlet.cli.pull import pull
 from swarmlet.cli.stack import files_options, read_compose_file
 from swarmlet.client.sync import Refused
 from swarmlet.stack.sidecars import all_containers
-lazy from swarmlet.addons.fleet.project import Project, Unusable
+lazy from swarmlet.addons.fleet.project import SITE_NAME, Project, Unusable
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -91,12 +91,17 @@ def _read(project: Project, sites: Mapping[str, Mapping[str, str]]) -> tuple[Pro
         return data
 
     project = replace(project, variables=dict(os.environ))
-    alike = {frozenset(variables.items()): name for name, variables in sites.items()}
     images: set[str] = set()
     remarks: dict[str, None] = {}
-    for name in alike.values():
+    checked: set[frozenset[tuple[str, str]]] = set()
+    for name, own in sites.items():
+        # Sites with the same variables differ only if the files use their names.
+        uses_name = any(SITE_NAME in text for text in files.values())
+        if frozenset(own.items()) in checked and not uses_name:
+            continue
+        checked.add(frozenset(own.items()))
         try:
-            stack, found = project.translate(name, sites[name], read)
+            stack, found = project.translate(name, own, read)
         except Unusable as exc:
             raise Failure(f"for site {name}: {exc}") from None
         remarks |= dict.fromkeys(found)
@@ -107,11 +112,9 @@ def _read(project: Project, sites: Mapping[str, Mapping[str, str]]) -> tuple[Pro
     named = set(re.findall(r"\$\{?(\w+)", "\n".join(files.values()).replace("$$", "")))
     variables = {name: os.environ[name] for name in named & os.environ.keys()}
     project = replace(project, files=files, variables=variables)
-    try:
-        project.translate(name := next(iter(sites)), sites[name])
-    except Unusable as exc:
+    if fault := project.share_of(name := next(iter(sites)), sites[name])[0].fault:
         advice = "sites get only those variables of this environment that are written as ${NAME}"
-        raise Failure(f"{exc}; {advice}") from None
+        raise Failure(f"{fault}; {advice}")
     return project, sorted(images)
 
 

@@ -16,7 +16,7 @@ lazy from swarmlet.docker.placement import spread_faults
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
     from typing import Any
 
 NANOSECONDS = 1_000_000_000
@@ -52,7 +52,7 @@ def parse_driver_options(text: str) -> dict[str, str]:
     return parse_pairs([text] if text.partition("=")[0].endswith(".sysctls") else _row(text))
 
 
-def parse_env_file(lines: Iterable[str], environment: dict[str, str]) -> list[str]:
+def parse_env_file(lines: Iterable[str], environment: Mapping[str, str]) -> list[str]:
     """Lines of `KEY=value`, comments and blank lines; a key alone is taken from *environment*.
 
     As with Docker a value is all up to the line's end, with the blanks there.
@@ -64,14 +64,14 @@ def parse_env_file(lines: Iterable[str], environment: dict[str, str]) -> list[st
             continue
         try:
             key = _variable_of(line, with_blanks=False)
-        except ValueError as exc:
-            raise ValueError(f"line {number}: {exc}") from None
+        except ValueError:  # the line may be a secret
+            raise ValueError(f"line {number}: it names no variable; write KEY=value") from None
         if "=" in line or key in environment:
             found.append(complete_variable(line, environment))
     return found
 
 
-def complete_variable(text: str, environment: dict[str, str]) -> str:
+def complete_variable(text: str, environment: Mapping[str, str]) -> str:
     """`KEY=value` as it is, and `KEY` alone with its value here.
 
     A key that has none here stays alone, which takes the image's variable away.

@@ -15,6 +15,7 @@ import trio
 from swarmlet.addons.fleet import greeting, hub
 from swarmlet.addons.fleet.multiplexer import Multiplexer
 from swarmlet.addons.fleet.orders import Orders
+from swarmlet.addons.fleet.project import Project
 from swarmlet.client.sync import Refused, target_of
 from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.http.exchange import Response
@@ -132,6 +133,88 @@ async def test_a_removed_site_is_out_also_when_its_name_is_used_again(fleet):
     with pytest.raises(greeting.Rejected, match="removed"):
         await fleet.link(dialer)
     await fleet.wait_for(a="silent")
+
+
+async def test_removing_a_site_revokes_all_tokens_and_leaving_none(fleet):
+    plain, limited = await fleet.token(), await fleet.token(Uses=9)
+    await fleet.join("a", plain)
+    stream, _ = await (await fleet.join("b", limited)).greet({"Action": "leave"})
+    await stream.aclose()
+    await fleet.join("b", plain, Labels={"ring": "1"})
+    await fleet.ask("DELETE", f"{PATH}/sites/a")
+    for token in plain, limited:
+        with pytest.raises(greeting.Rejected, match="revoked"):
+            await fleet.join("a", token)
+    await fleet.join("a")
+    entries = (await fleet.ask("GET", "/swarmlet/history"))[::-1]
+    by_sites = [one for one in entries if one["By"]["Via"] == "site"]
+    assert [(one["By"]["Name"], one["Action"], one["Name"]) for one in by_sites] == [
+        (name, action, name)
+        for name, action in map(str.split, ("a join", "b join", "b leave", "b join", "a join"))
+    ]
+    assert by_sites[3]["Differences"] == [{"Field": "Labels.ring", "Old": "", "New": "1"}]
+
+
+async def test_a_token_fixes_the_name_the_labels_and_the_number_of_uses(fleet):
+    named = await fleet.token(Name="a", Labels={"region": "north"})
+    for name, labels in ("b", {}), ("a", {"region": "south"}), ("a", {"ring": "1"}):
+        with pytest.raises(greeting.Rejected, match="leave out"):
+            await fleet.join(name, named, Labels=labels)
+    with pytest.raises(greeting.Rejected, match="not this hub's"):
+        await fleet.join("a", replace(named, expires_at=named.expires_at + 1))
+    with pytest.raises(greeting.Rejected, match="give --name"):
+        await fleet.join("")
+    await fleet.join("", named)
+    assert (await fleet.ask("GET", f"{PATH}/sites/a"))["Labels"] == {"region": "north"}
+
+    twice, refusals = await fleet.token(Uses=2), []
+
+    async def join(name):
+        try:
+            await fleet.join(name, twice, Labels={"own": "1"})
+        except greeting.Rejected as exc:
+            refusals.append(str(exc))
+
+    await join("a")  # a refusal is not a use
+    async with trio.open_nursery() as nursery:
+        for name in "bcde":
+            nursery.start_soon(join, name)
+    assert ["as often as it allows" in text for text in refusals] == [False, True, True]
+    assert len(await fleet.ask("GET", f"{PATH}/sites")) == 3
+    await fleet.token(Name="z")
+    stored = fleet.api.fake.cluster.state.rows("fleet_token").values()
+    assert sorted(row.site for row in stored) == ["a", "z"]
+    assert repr(named.signature) not in repr(stored)
+
+
+async def test_a_link_carries_only_the_share_of_its_site(fleet):
+    compose = "{services: {w: {image: a}}, secrets: {k: {file: '${SWARMLET_SITE}.key'}}}"
+    files = {"compose.yaml": compose, "/a.key": "of a", "/b.key": "of b"}
+    dialer, messages = await fleet.join("a"), []
+    for stack, project in (
+        ("shop", Project(stack="shop", directory="/", files=files).pack()),
+        ("odd", "x"),
+    ):
+        await fleet.ask("POST", f"{PATH}/stacks/{stack}", {"Project": project})
+
+    async def serve(channel):
+        await greeting.send(channel, WELL)
+        with contained():
+            while True:
+                messages.append((await greeting.receive(channel))["Orders"])
+
+    def accept(channel, headers):
+        if headers[":path"] == "/reports":
+            fleet.nursery.start_soon(serve, channel)
+
+    stream, _ = await dialer.greet({"Action": "link"})
+    async with stream, trio.open_nursery() as nursery:
+        nursery.start_soon(Multiplexer(stream, accept).run)
+        await eventually(lambda: messages and len(messages[-1]) == 2)
+        nursery.cancel_scope.cancel()
+    shop, odd = (Project.unpack(messages[-1][name]["Project"]) for name in ("shop", "odd"))
+    assert shop.files == {"compose.yaml": compose, "/a.key": "of a"}
+    assert "cannot read its files" in odd.fault
 
 
 async def test_a_manager_that_is_cut_off_does_not_speak_for_a_site_with_a_leader(fleet):

@@ -41,7 +41,7 @@ SAID = {
     "services: {web: {image: 'a:${TAG:?say which}'}}": "compose.yaml:1: services.web.image: "
     "the variable TAG is missing: say which",
     "services: {web: {image: a, command: 'echo ${5}'}}": "compose.yaml:1: services.web.command: "
-    "${5} is not a variable; write $${ for the two signs",
+    "${ is not followed by a variable; write $${ for the two signs",
     "services: {web: {extends: web, image: a}}": "compose.yaml:1: services.web.extends: "
     "extends itself",
     "services: {web: {image: a, deploy: {resources: {limits: {memory: much}}}}}": "compose.yaml:1: "

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -16,6 +17,9 @@ from swarmlet.http.upstream import Broken
 from swarmlet.images.reference import is_blob_digest
 from swarmlet.model.fleet import UPGRADE, rollouts_in
 from swarmlet.util.waiting import Notifier
+lazy from swarmlet.addons.fleet.project import Project
+
+logger = logging.getLogger(__name__)
 
 #: Between two steps of a rollout, and after a request for a blob that was refused.
 STEP_SECONDS = 1.0
@@ -39,6 +43,21 @@ class LatestReport:
         return {name: trio.current_time() - since for (name, _), since in self._since.items()}
 
 
+def with_shares(site: str, message: Mapping[str, Any]) -> dict[str, Any]:
+    """Return *message* with only the files and variables that *site* uses. It may take a second."""
+    orders, variables = {}, dict[str, str]()
+    for name, order in message["Orders"].items():
+        try:
+            share, used = Project.unpack(order["Project"]).share_of(site, message["Variables"])
+        except Exception:  # the other stacks and sites go on
+            logger.exception("project cannot be read stack=%s site=%s", name, site)
+            fault = "the hub cannot read its files; run `swarmlet fleet deploy` again"
+            share, used = Project(stack=name, directory="/", fault=fault), {}
+        orders[name] = {**order, "Project": share.pack(), "Variables": used}
+        variables |= used  # for a site of 1.0.0
+    return {**message, "Orders": orders, "Variables": variables}
+
+
 class Orders:
     def __init__(self, daemon: Daemon) -> None:
         self._daemon = daemon
@@ -46,6 +65,7 @@ class Orders:
         self._changed = Notifier()
         #: Each link waits for one of these alone: a second wait would take two tasks, or 8 KB.
         self._senders: set[Notifier] = set()
+        self._translating = trio.CapacityLimiter(1)
 
     async def load(self) -> None:
         """Raises ClientError."""
@@ -92,7 +112,12 @@ class Orders:
             while True:
                 rung = reports.changed.rung
                 if (new := self.message_for(site, reports.report)) and new != sent:
-                    await greeting.send(channel, sent := new)
+                    sent = new
+                    if new["Orders"]:
+                        new = await trio.to_thread.run_sync(
+                            with_shares, site, new, limiter=self._translating
+                        )
+                    await greeting.send(channel, new)
                 await reports.changed.wait_beyond(rung)
         except trio.BrokenResourceError:
             pass

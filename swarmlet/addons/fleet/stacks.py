@@ -67,6 +67,7 @@ class Stacks:
         ):
             return
         settings = {"ID": order["ID"], "Site": self._site, "Images": json.dumps(order["Images"])}
+        variables = order.get("Variables", variables)
         body = {
             "Source": SOURCE,
             "Settings": settings,

@@ -26,7 +26,7 @@ def environment_of(spot: Spot, sources: Sources) -> dict[str, str | None]:
             if one.at("format").text() == "raw":
                 text = decode(sources.content(path))
                 sources.budget.spend(one.place, text.count("\n"))
-                pairs = parse_env_file(text.split("\n"), dict(sources.variables))
+                pairs = parse_env_file(text.split("\n"), sources.variables)
                 sources.budget.spend(one.place, 0, sum(map(len, pairs)))
                 found |= dict(pair.split("=", 1) for pair in pairs)
             else:

@@ -6,9 +6,11 @@ Pure but for *read*, which is given: it returns the content of a path, or raises
 from __future__ import annotations
 
 import posixpath
+from collections import ChainMap
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import field, replace
 from functools import partial
+from typing import Any
 
 from swarmlet.files.textfiles import decode
 from swarmlet.stack.compose.interpolation import read_variables
@@ -57,17 +59,22 @@ class Sources:
 
         Without *wanted*, a file may be missing.
         """
-        found: dict[str, str] = {}
+        layers: list[Any] = []
         for name in env_files:
             path = posixpath.join(folder, name)
             try:
-                found |= self.variables_in(path, self.variables, found)
+                layers.insert(0, self.project_variables(path, ChainMap(*layers)))
             except OSError as exc:
                 if wanted or not isinstance(exc, FileNotFoundError | IsADirectoryError):
                     raise Unreadable(Place(path, 0), exc.strerror or "cannot be read") from None
             except ValueError as exc:
                 raise Unreadable(Place(path, 0), str(exc)) from None
-        return replace(self, variables={**found, **self.variables}) if found else self
+        layers.insert(0, self.variables)
+        return replace(self, variables=ChainMap(*layers))
+
+    def project_variables(self, path: str, earlier: Mapping[str, str]) -> Mapping[str, str]:
+        """Read one file for join(). A subclass can note which of its variables are used."""
+        return self.variables_in(path, self.variables, earlier)
 
 
 def find_project(paths: Sequence[str], sources: Sources) -> tuple[Sequence[str], Sources]:

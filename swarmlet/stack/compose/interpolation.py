@@ -122,24 +122,24 @@ class _Substitution:
             self._add("$", is_used)
 
     def _variable(self, name: str, is_used: bool) -> None:
-        if is_used and name not in self._values:
-            self._unset(name)
-        self._add(self._values.get(name, ""), is_used)
+        if is_used:  # a site of a fleet gets the variables that are looked up
+            if name not in self._values:
+                self._unset(name)
+            self._add(self._values.get(name, ""), is_used)
 
     def _braced(self, depth: int, is_used: bool) -> None:
         text = self._text
         if (found := NAME.match(text, self._at)) is None:
-            rest = text[self._at : self._at + 10]
-            raise ValueError(f"${{{rest} is not a variable; write $${{ for the two signs")
-        name, rest = found[0], text[found.end() : found.end() + 10]
+            raise ValueError("${ is not followed by a variable; write $${ for the two signs")
+        name, rest = found[0], text[found.end() : found.end() + 2]
         operator = next((op for op in ("}", *OPERATORS) if rest.startswith(op)), "")
         if not operator:
-            raise ValueError(f"${{{name}{rest}: after the name comes }} or one of {OPERATORS}")
+            raise ValueError(f"after ${{ and a name comes }} or one of {OPERATORS}")
         self._at = found.end() + len(operator)
         if operator == "}":
             self._variable(name, is_used)
             return
-        value, first = self._values.get(name), len(self._parts)
+        value, first = self._values.get(name) if is_used else None, len(self._parts)
         is_there = value is not None if len(operator) == 1 else bool(value)
         self._word(depth + 1, is_used=is_used and is_there == (operator[-1] == "+"))
         if is_there and operator[-1] != "+":
@@ -219,7 +219,7 @@ def read_variables(
         spend(1, 0)
         key = KEY.match(text, start)
         if key is None:
-            raise failure(start, f"{text[start : _line_end(text, start)][:40]!r} is not KEY=value")
+            raise failure(start, "it is not KEY=value")
         name, at = key[1], key.end()
         if not key[2]:
             if name in known:
@@ -243,6 +243,13 @@ def read_variables(
         except ValueError as exc:
             raise failure(start, exc) from None
     return found
+
+
+def write_variables(variables: Mapping[str, str]) -> str:
+    """Return the `.env` file in which read_variables() finds exactly these."""
+    quoted = (re.sub(r'[\\"$]', r"\\\g<0>", value) for value in variables.values())
+    lines = (f'{name}="{text}"\n' for name, text in zip(variables, quoted, strict=True))
+    return "".join(lines).replace("\r", r"\r")
 
 
 def _after_blanks(text: str, at: int) -> int:
