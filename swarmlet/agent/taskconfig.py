@@ -32,7 +32,7 @@ from swarmlet.engine.records import (
 from swarmlet.engine.spec import limits_of
 from swarmlet.engine.taskids import DEVICES, LABEL_PREFIX, TASK_ID, TASK_NAME
 from swarmlet.engine.volumes.options import check_driver, read_options
-from swarmlet.fields.values import plain_path, split_user
+from swarmlet.fields.values import plain_path
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import (
     HOST_NETWORK,
@@ -46,12 +46,11 @@ from swarmlet.model import (
     Sidecar,
     TaskTemplate,
 )
+from swarmlet.model.hostaccess import ID_MAX, names_high_id
 from swarmlet.model.identifiers import digest_in
 from swarmlet.model.secretenv import is_file, placeholders
 from swarmlet.model.validation import path_of
 from swarmlet.runtime import spec as runtime
-from swarmlet.runtime.idranges import RANGE_SIZE
-from swarmlet.util.numerals import is_number
 from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import UnusableTemplate
 
@@ -256,7 +255,7 @@ def users_of(template: TaskTemplate, refused: str) -> Users:
         return "host"  # what is the node's belongs to its users
     if template.network_mode == HOST_NETWORK:
         return "host"  # root of a user namespace may not listen at a port below 1024
-    if any(map(_names_high_id, template.containers)):
+    if any(map(names_high_id, template.containers)):
         return "host"
     words = (name for container in template.containers for name in container.capabilities_add)
     added = {name.upper().removeprefix("CAP_") for name in words}
@@ -271,17 +270,10 @@ def users_of(template: TaskTemplate, refused: str) -> Users:
 def high_id_notices(name: str, template: TaskTemplate) -> list[str]:
     """A warning for the service *name*, if an id that it names gives it the host's users."""
     containers = template.containers
-    if any(one.userns for one in containers) or not any(map(_names_high_id, containers)):
+    if any(one.userns for one in containers) or not any(map(names_high_id, containers)):
         return []
-    text = f"{name} names a user or group id above {RANGE_SIZE - 1}"
+    text = f"{name} names a user or group id above {ID_MAX}"
     return [f"{text}, so its tasks run without a user namespace: their users are the host's"]
-
-
-def _names_high_id(container: ContainerTemplate) -> bool:
-    """Whether it asks for a user or group that a user namespace of ours does not have."""
-    ids = [int(one) for one in (*split_user(container.user), *container.groups) if is_number(one)]
-    ids += [max(file.uid, file.gid) for file in (*container.secrets, *container.configs)]
-    return any(one >= RANGE_SIZE for one in ids)
 
 
 def healthcheck_of(container: ContainerTemplate, image: ImageConfig) -> Healthcheck | None:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from swarmlet.cli.app import App, Failure, emit, progress
+from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.common import for_each, format_option
 from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import ago, clean_texts, facts, parse_time, show, show_documents
@@ -30,7 +30,7 @@ FILES = {"token_file": "Token", "ca_file": "CA", "ssh_key": "SSHKey", "known_hos
 
 
 @command()
-@option("--git", "url", metavar="URL", required=True, help="The repository, by HTTPS or SSH.")
+@option("--git", "url", metavar="URL", help="The repository, by HTTPS or SSH.")
 @option("--ref", default="", help="Branch, tag or commit (default: the default branch).")
 @option("--path", default="", help="Directory with compose.yaml in the repository, or that file.")
 @option("--every", type=DURATION, help="How often to look for a new commit (default: 1m).")
@@ -64,17 +64,31 @@ FILES = {"token_file": "Token", "ca_file": "CA", "ssh_key": "SSHKey", "known_hos
 @option(
     "--allow-host-access", is_flag=True, help="Allow bind mounts, devices and privileged services."
 )
+@option(
+    "--grant",
+    "grants",
+    metavar="KIND=NAME",
+    multiple=True,
+    help="Let it use a secret, config, volume or network that it did not create.",
+)
 @option("--insecure", is_flag=True, help="Allow http:// and git://, which are not encrypted.")
 @option("-d", "--detach", is_flag=True, help="Do not wait for the first deployment.")
 @argument("stack")
 @pass_app
-def follow(app: App, stack: str, detach: bool, **options: Any) -> None:
+def follow(app: App, stack: str, detach: bool, grants: tuple[str, ...], **options: Any) -> None:
     """Keep a stack as the Compose file in a git repository says.
 
-    Running it again replaces all settings, and tries a commit again that has failed.
+    It is granted the objects of the swarm that the file names now. Running it again replaces all
+    settings, and tries a commit again that has failed. Without --git it only adds grants.
 
     swarmlet stack follow shop --git https://git.example.com/shop.git --ref main
     """
+    if not options["url"]:
+        if not grants or any(options.values()):
+            raise Misuse("give the repository with --git; only --grant works without it")
+        app.client.post(f"{path_of(stack)}/follow/amend", {"Grants": list(grants)})
+        _show_grants(_followed(app, stack))
+        return
     settings = {
         "URL": options["url"],
         "Ref": options["ref"],
@@ -94,12 +108,18 @@ def follow(app: App, stack: str, detach: bool, **options: Any) -> None:
         "Window": options["window"],
         "TimeZone": options["time_zone"],
         "CorrectDrift": options["correct_drift"],
+        **({"Grants": list(grants)} if grants else {}),
     }
     app.client.call("PUT", f"{path_of(stack)}/follow", document)
     emit(f"Stack {stack} follows {options['url']}.")
     if not detach:
         with suppress(KeyboardInterrupt):  # the swarm goes on
             _await_first_round(app, stack)
+
+
+def _show_grants(status: Mapping[str, Any]) -> None:
+    if grants := _details(status)["Grants"]:
+        emit(f"Stack {status['Name']} is granted {grants}.")
 
 
 def _credentials(options: Mapping[str, Any]) -> dict[str, str]:
@@ -128,10 +148,13 @@ def _text_of(path: str) -> str:
 
 
 def _await_first_round(app: App, stack: str) -> None:
-    retries, said = Retries(app.client), ""
+    retries, said, has_grants = Retries(app.client), "", False
     while True:
         if status := retries.ask(lambda: _followed(app, stack)):
             follow, is_busy = status["Follow"], _is_deploying(status)
+            if not (has_grants or follow.get("GrantsFrom")):
+                _show_grants(status)
+                has_grants = True
             if follow["Error"] and not is_busy:
                 raise Failure(
                     f"{follow['Error']}\nThe stack is still followed; run this command again with "
@@ -188,6 +211,7 @@ def _details(status: Mapping[str, Any]) -> dict[str, str]:
         "Ref": settings.get("Ref", ""),
         "Path": settings.get("Path", ""),
         "Credentials": ", ".join(follow["Credentials"]),
+        "Grants": ", ".join(follow.get("Grants", ())),
         "Every": duration(follow["Every"] / 1e9),
         "Window": f"{follow['Window']} {follow['TimeZone']}".strip(),
         "Commit": short_id(follow["Applied"]),

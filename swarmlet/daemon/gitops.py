@@ -95,7 +95,8 @@ class GitOps:
         for name in stacks.with_work(state, activity, now):
             row, newest = stacks.followed(state, name), revisions.get(name, [])[-1:]
             work[name] = {
-                # Only so that the process looks at once when this changes.
+                # Only so that the process looks at once when these change.
+                "Grants": row and row.grants,
                 "Newest": [(one.number, activity.state_of(one, now)) for one in newest],
                 "Rollback": any(
                     one.restores is not None and one.state is DeployState.DEPLOYING

@@ -228,13 +228,9 @@ def fail(draft: Draft, row: StackRevision, state: DeployState, message: str, now
     return _append(draft, rows, replace(rollback, source=target.source if target else "")).number
 
 
-def roll_back(draft: Draft, activity: Activity, asked: StackRevision, number: int) -> StackRevision:
-    """Begin *asked* as a rollback to revision *number*. Raises ControlError.
-
-    With 0 that is the last deployed revision before the newest one.
-    """
-    stack = asked.stack
-    rows = by_stack(draft.state).get(stack, [])
+def rollback_target(state: ClusterState, stack: str, number: int) -> StackRevision:
+    """Revision *number*, or with 0 the last deployed one before the newest. Raises BadRequest."""
+    rows = by_stack(state).get(stack, [])
     kept = {row.number: row for row in rows if row.content and row.images}
     if not number:
         number = max((one for one in kept if one != rows[-1].number), default=0)
@@ -245,6 +241,13 @@ def roll_back(draft: Draft, activity: Activity, asked: StackRevision, number: in
             f"stack {stack} cannot return to {which}: {others * bool(number)}see `swarmlet stack "
             f"history {stack}`"
         )
+    return target
+
+
+def roll_back(draft: Draft, activity: Activity, asked: StackRevision, number: int) -> StackRevision:
+    """Begin *asked* as a rollback to what rollback_target() finds. Raises ControlError."""
+    target = rollback_target(draft.state, asked.stack, number)
+    stack, number = asked.stack, target.number
     row = begin(draft, activity, replace(asked, restores=number, source=target.source))
     if (follow := followed(draft.state, stack)) and follow.revision != number:
         if follow.applied and follow.applied != target.source:  # or it would be deployed again

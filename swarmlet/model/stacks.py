@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from datetime import UTC, datetime
 from typing import Final
 lazy from zoneinfo import ZoneInfo
@@ -24,6 +24,12 @@ SOURCES: Mapping[str, Callable[[Mapping[str, str], Mapping[str, str]], None]] = 
     git=check_git, fleet=check_order
 )
 EVERY_MIN, EVERY_MAX = 1.0, 86400.0
+#: A grant is KIND=NAME. A stack that 1.0.0 has followed may also have those of hostaccess.py.
+GRANT_KINDS: Final = "secret", "config", "volume", "network"
+GRANTS_MAX: Final = 500
+#: Where a followed stack's first grants are still to come from: the file as it is now, or for one
+#: that 1.0.0 has followed, its services. After that it is nowhere.
+FROM_FILE, FROM_SERVICES, FROM_NOWHERE = "file", "services", ""
 _WINDOW: Final = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])-([01]?[0-9]|2[0-4]):([0-5][0-9])")
 
 
@@ -59,6 +65,16 @@ def is_in_window(window: str, zone: str, now: float) -> bool:
     local = datetime.fromtimestamp(now, UTC).astimezone(parse_zone(zone))
     minute = local.hour * 60 + local.minute
     return start <= minute < end if start < end else not end <= minute < start
+
+
+def check_grants(grants: Collection[str]) -> tuple[str, ...]:
+    """Return a user's grants in order. Raises SpecError."""
+    for grant in grants:
+        kind, _, name = grant.partition("=")
+        if kind not in GRANT_KINDS or not 0 < len(name) < 256 or not name.isprintable():
+            forms = ", ".join(f"{one}=NAME" for one in GRANT_KINDS)
+            raise SpecError("Grants", f"{grant[:70]!r} is not one of {forms}")
+    return tuple(sorted(set(grants)))
 
 
 def check_source(kind: str, settings: Mapping[str, str], credentials: Mapping[str, str]) -> None:

@@ -10,8 +10,8 @@ From a file to running services
        that as a revision of the stack, and waiting.py waits until convergence.py is content.
 
 prefetch.py brings a stack's images to the nodes beforehand, and serialization.py writes a
-translated stack as JSON. bundle.py carries a revision to an offline site, and hostaccess.py finds
-what a stack from elsewhere should not ask for.
+translated stack as JSON. bundle.py carries a revision to an offline site, and grants.py says what
+a stack from a repository may use.
 
 compose/export.py and kubernetes/export.py go the other way, with a note for the settings that the
 format cannot express (exportnote.py).

@@ -25,8 +25,9 @@ from swarmlet.api.http.rights import (
 from swarmlet.api.http.router import Router
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
 from swarmlet.api.users.operators import scaled_or_restarted
+from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.http.exchange import Response
-from swarmlet.model import Replicated
+from swarmlet.model import NAMESPACE, Replicated
 from tests.api.fake import H1, H2
 from tests.api.signedin import Gated
 from tests.api.test_convert import services
@@ -245,3 +246,51 @@ def test_a_spec_with_every_field_can_be_restarted():
     shown = redact(write_service_spec(spec))
     shown["TaskTemplate"]["ForceUpdate"] = 99
     assert scaled_or_restarted(spec, shown).task == replace(spec.task, force_update=99)
+
+
+def bind(source, **more):
+    return {"Mounts": [{"Type": "bind", "Source": source, "Target": "/x", **more}]}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "said"),
+    [
+        (
+            {"CapabilityAdd": ["SYS_ADMIN", "NET_ADMIN"]},
+            {"CapabilityAdd": ["NET_ADMIN"]},
+            "SYS_ADMIN",
+        ),
+        ({"CapabilityAdd": ["NET_ADMIN"]}, {"CapabilityAdd": ["SYS_ADMIN", "NET_ADMIN"]}, ""),
+        (bind("/etc"), {}, "mounts /etc"),
+        (bind("/etc"), bind("/etc/ssl"), "mounts /etc"),
+        (bind("/etc"), bind("/etc", ReadOnly=True), "mounts /etc"),
+        (bind("/etc", ReadOnly=True), bind("/etc"), ""),
+        (bind("/etc") | {"Env": ["A=1"]}, bind("/etc"), ""),
+        ({"Groups": ["70000"]}, {}, "without a user namespace"),
+    ],
+)
+@pytest.mark.parametrize("stack", [False, True])
+async def test_an_operator_cannot_roll_back_to_host_access(api, old, new, said, stack):
+    site, draft = Gated(api), Draft(api.fake.cluster.state)
+    draft.put(replace(draft.state.cluster, level=SCHEMA))
+    api.fake.cluster.commit(draft)
+    operator, admin = await site.add("otto", "operator"), await site.add("anna", "admin")
+    revisions = "/swarmlet/stacks/shop/revisions"
+
+    async def version():
+        return (await api.call("GET", "/services/web")).json["Version"]["Index"]
+
+    for number, own in enumerate((old, new), 1):
+        task = {"ContainerSpec": {"Image": "app:1", **own}}
+        spec = {"Name": "web", "Labels": {NAMESPACE: "shop"}, "TaskTemplate": task}
+        await api.call("POST", revisions, {})
+        path = f"web/update?version={await version()}" if number > 1 else "create"
+        assert (await site.ask(admin, "POST", f"/services/{path}", spec)).status < 300
+        await api.call("POST", f"{revisions}/{number}/finish", {"State": "deployed"})
+    update = f"/services/web/update?version={await version()}&rollback="
+    to_stack = "/swarmlet/stacks/shop/rollback"
+    targets = (to_stack, f"{to_stack}?to=1") if stack else (f"{update}previous", f"{update}1")
+    for target in targets if said else ():
+        reply = await site.ask(operator, "POST", target, {})
+        assert (reply.status, said in reply.message) == (403, True)
+    assert (await site.ask(admin if said else operator, "POST", targets[0], {})).status == 200

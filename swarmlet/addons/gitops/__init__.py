@@ -22,6 +22,7 @@ To add a kind of source
 What always holds
     - All that must survive is in the swarm's state (manager/stacks.py), so the next leader's
       process continues where this one was killed.
+    - A stack from a repository uses only what it has created or was granted (stack/grants.py).
     - Nothing is deployed before its images are on the nodes. A fault until then changes nothing,
       and is tried again.
     - A deployment that fails is rolled back, and its ID is not tried again.

@@ -4,6 +4,7 @@ images needs the link (addons/fleet/stacks.py stores it there)."""
 from __future__ import annotations
 
 import json
+from functools import cached_property
 
 from swarmlet.addons.fleet.project import Project, Unusable
 from swarmlet.addons.gitops.source import Access, SourceError, Wanted
@@ -19,7 +20,22 @@ class FleetSource:
         self._access = access
 
     def wanted(self) -> Wanted:
-        return Wanted(id=self._access.settings["ID"], read=self._read, fetch_images=self._fetch)
+        return Wanted(
+            id=self._access.settings["ID"],
+            read=self._read,
+            fetch_images=self._fetch,
+            credentials=self._own_share,
+        )
+
+    @cached_property
+    def _own_share(self) -> dict[str, str]:
+        """Empty if the order has nothing else. A hub of 1.0.0 gave each site the files of all."""
+        settings, credentials = self._access.settings, self._access.credentials
+        stored = Project.unpack(credentials["Project"]), json.loads(credentials["Variables"])
+        share, variables = stored[0].share_of(settings["Site"], stored[1])
+        if (share, variables) == stored:
+            return {}
+        return {"Project": share.pack(), "Variables": json.dumps(variables)}
 
     def _read(self) -> Stack:
         settings, credentials = self._access.settings, self._access.credentials

@@ -16,7 +16,6 @@ from swarmlet.stack.compose.environment import PROJECT_NAME, NoFile, Sources
 from swarmlet.stack.compose.loader import load
 from swarmlet.stack.compose.translate import Stack, write_stack
 from swarmlet.stack.document import Findings, Unreadable
-from swarmlet.stack.hostaccess import host_access
 from swarmlet.stack.serialization import dump_stack, load_stack
 
 #: Where the repository's files are said to be. No path outside it can be read.
@@ -89,7 +88,7 @@ def read_project(
     try:
         project = load([posixpath.basename(path)] if is_file else [], sources, findings)
         stack = write_stack(name, project, findings)
-        faults = [str(one) for one in findings.refusals] or _unusable(stack, settings)
+        faults = [str(one) for one in findings.refusals] or _unusable(stack)
     except Unreadable as exc:
         return None, [*map(str, findings.refusals), str(exc.finding)]
     except NoFile:
@@ -101,9 +100,8 @@ def read_project(
     return load_stack(dump_stack(stack)), faults  # without its builds: their images must exist
 
 
-def _unusable(stack: Stack, settings: Mapping[str, str]) -> list[str]:
+def _unusable(stack: Stack) -> list[str]:
     if stack.relative_paths or stack.bound:
         paths = ", ".join(sorted(stack.relative_paths) or stack.bound)
         return [f"{paths}: the repository's files cannot be mounted; give them as `configs`"]
-    asked = [] if settings.get("AllowHostAccess") else host_access(stack)
-    return [f"{text}, which needs `stack follow --allow-host-access`" for text in asked]
+    return []

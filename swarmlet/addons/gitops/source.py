@@ -29,6 +29,8 @@ class Wanted:
     fetch_images: Callable[[Stack], None] = lambda _: None
     #: Returns the headers with the registry login for an image.
     auth_headers: Callable[[str], dict[str, str]] = lambda _: {}
+    #: If there are any, they replace the stored credentials. They must mean the same stack.
+    credentials: Mapping[str, str] = field(default=frozendict(), repr=False)
 
 
 class Source(Protocol):

@@ -34,6 +34,7 @@ from swarmlet.manager import levels
 from swarmlet.manager.errors import ControlError, NotFound, Unavailable, Unclear
 from swarmlet.manager.view import View
 from swarmlet.model import Node, NodeId, NodeState
+from swarmlet.model.hostaccess import is_of_host
 
 #: Seconds that a node has to list its volumes, and then to measure them, besides the round trips.
 LIST_SECONDS, MEASURE_SECONDS = 8.0, 20.0
@@ -100,6 +101,14 @@ async def list_all(call: Call) -> Answer:
             rows.append(row)
     rows = volumelist.filter_rows(rows, filters)
     return await json_object_response({"Volumes": rows, "Warnings": warnings})
+
+
+async def host_volumes(node: LocalNode, state: ClusterState) -> set[str]:
+    """The volumes that are directories or disks of their hosts, on the nodes that answer."""
+    survey = _Survey(node, measures=False)
+    await survey.ask({id_ for id_, row in state.nodes.items() if row.state is NodeState.READY})
+    volumes = (item for found in survey.volumes.values() for item in found.items())
+    return {name for name, volume in volumes if is_of_host(volume.options)}
 
 
 async def _replicated(node: LocalNode, state: ClusterState) -> list[dict[str, Any]]:
@@ -169,7 +178,10 @@ class _Survey:
         else:
             rows = _rows(await self._get(node, "/volumes"))
             used = set(_rows(await self._get(node, _IN_USE))) if rows else set()
-        return {name: Volume(row.text_map("Labels"), name in used) for name, row in rows.items()}
+        return {
+            name: Volume(row.text_map("Labels"), name in used, options=row.text_map("Options"))
+            for name, row in rows.items()
+        }
 
     async def _measure(self, node: NodeId) -> dict[str, int]:
         if node == self._own.status.node_id:

@@ -67,7 +67,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.localvolumes import has_replicated_volumes, is_replaced_when_lost
 from swarmlet.util.numerals import is_number
-lazy from swarmlet.api.users.operators import scaled_or_restarted
+lazy from swarmlet.api.users.operators import check_rollback, scaled_or_restarted
 lazy from swarmlet.images.credentials import decode_credentials_untrusted
 
 # A job that waits for its schedule. Docker has no such state.
@@ -214,6 +214,9 @@ async def update_service(call: Call) -> Sequence[str]:
     warnings = list[str]()
     if is_rollback:
         spec = history.spec_before(call.view.state, service, revision)
+        if not call.is_by_admin:
+            check_version(service, version)  # so that what is checked is what is written
+            await check_rollback(call.node, call.view.state, [spec])
     elif not call.is_by_admin:
         check_version(service, version)  # else what another has changed would look forbidden
         spec = scaled_or_restarted(service.spec, body)

@@ -7,6 +7,7 @@ GET    /NAME/revisions/N                    with its `Stack`, as stack/serializa
 POST   /NAME/revisions/N/heartbeat, finish  the deployment goes on, or has ended
 POST   /NAME/rollback?to=N                  the leader's process is to restore a revision
 PUT    /NAME/follow, DELETE /NAME/follow    no answer has the credentials
+POST   /NAME/follow/amend                   adds `Grants`, and leaves the other settings
 POST   /NAME/follow/report                  what the leader's process has found
 
 The rules are in manager/stacks.py.
@@ -15,7 +16,7 @@ The rules are in manager/stacks.py.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Any
 
@@ -31,19 +32,25 @@ from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, json_response
 from swarmlet.manager import levels, stacks
 from swarmlet.manager.errors import NotFound
-from swarmlet.manager.stackcontent import decode
+from swarmlet.manager.stackcontent import decode, snapshot
 from swarmlet.manager.view import View
 from swarmlet.model import DeployState, FollowedStack, StackRevision, Table
+from swarmlet.model.fleet import SOURCE
 from swarmlet.model.objects import SINCE
 from swarmlet.model.stacks import (
     EVERY_MAX,
     EVERY_MIN,
+    FROM_FILE,
+    FROM_NOWHERE,
+    GRANTS_MAX,
     TIMEOUT_SECONDS,
+    check_grants,
     check_source,
     parse_window,
     parse_zone,
 )
 from swarmlet.util.numerals import is_number
+lazy from swarmlet.api.users.operators import check_rollback
 
 NAME = re.compile(r"[a-zA-Z0-9][-a-zA-Z0-9_.]{0,62}")
 SOURCE_CHARACTERS_MAX = 200
@@ -133,6 +140,8 @@ def _write_follow(call: Call, row: FollowedStack) -> dict[str, Any]:
         "Window": row.window,
         "TimeZone": row.time_zone,
         "CorrectDrift": row.corrects_drift,
+        "Grants": list(row.grants),
+        "GrantsFrom": FROM_NOWHERE if row.source == SOURCE else row.grants_from,
         "Generation": row.generation,
         "Applied": row.applied,
         "Revision": row.revision,
@@ -226,7 +235,17 @@ async def finish(call: Call) -> None:
 async def roll_back(call: Call) -> None:
     number, activity = _number(call.request.query.text("to") or "0"), call.control.stack_activity
 
+    state = call.view.state
+    if not call.is_by_admin:
+        target = stacks.rollback_target(state, _name(call), number)
+        number = target.number
+        await check_rollback(call.node, state, decode(target.content).services.values())
+
     def step(view: View, draft: Draft) -> str:
+        if not call.is_by_admin and snapshot(view.state, _name(call)) != snapshot(
+            state, _name(call)
+        ):
+            raise ApiError(409, f"stack {_name(call)} has just been changed; try again")
         return str(stacks.roll_back(draft, activity, _asked(call, view), number).number)
 
     await call.control.change(step)
@@ -264,8 +283,13 @@ async def follow(call: Call) -> None:
         window=fields.text("Window"),
         time_zone=fields.text("TimeZone"),
         corrects_drift=fields.flag("CorrectDrift"),
+        grants=check_grants(fields.texts("Grants")),
+        grants_from=FROM_FILE,
     )
     fields.done()
+    _check_count(row.grants)
+    if row.grants:
+        levels.require(call.view.state, levels.RELEASE_1_1, "grants")
     check_source(row.source, row.settings, row.credentials)
     if not EVERY_MIN <= row.every <= EVERY_MAX:
         raise SpecError("Every", "give 1s to 24h")
@@ -274,6 +298,36 @@ async def follow(call: Call) -> None:
     parse_zone(row.time_zone)
     await call.control.change(lambda _, draft: stacks.follow(draft, row))
     call.control.stack_activity.reports.pop(row.id, None)
+
+
+def _check_count(grants: Collection[str]) -> None:
+    if len(grants) > GRANTS_MAX:
+        raise SpecError("Grants", f"a stack has at most {GRANTS_MAX}")
+
+
+async def amend(call: Call) -> None:
+    """With a `Generation` the leader's process asks: it has the first grants, or `Credentials`."""
+    fields = Fields(await call.request.body.json())
+    grants, generation = fields.texts("Grants"), fields.integer("Generation")
+    credentials = frozendict(fields.text_map("Credentials") if generation else {})
+    fields.done()
+    if not generation:
+        check_grants(grants)
+
+    def step(view: View, draft: Draft) -> None:
+        row = _followed(view, _name(call))
+        if generation not in (0, row.generation):
+            raise ApiError(409, "the settings for following this stack have just changed")
+        if grants and row.source == SOURCE:
+            raise ApiError(409, f"stack {row.id} comes from the hub, and needs no grants")
+        row = replace(row, grants=tuple(sorted({*row.grants, *grants})), updated_at=view.now)
+        _check_count(row.grants)
+        if generation:
+            row = replace(row, grants_from=FROM_NOWHERE, credentials=credentials or row.credentials)
+            check_source(row.source, row.settings, row.credentials)
+        draft.put(row)
+
+    await call.control.change(step)
 
 
 async def unfollow(call: Call) -> None:
@@ -314,5 +368,6 @@ ROUTES = (
     Route("POST", f"{_STACK}/rollback", _numbered(roll_back), Right.MANAGE),
     Route("PUT", f"{_STACK}/follow", Once(follow), Right.MANAGE),
     Route("DELETE", f"{_STACK}/follow", Once(unfollow, 204), Right.MANAGE),
+    Route("POST", f"{_STACK}/follow/amend", Once(amend), Right.MANAGE),
     Route("POST", f"{_STACK}/follow/report", report, Right.MANAGE),
 )

@@ -46,6 +46,7 @@ class Volume:
     labels: Mapping[str, str] = field(default_factory=dict)
     in_use: bool | None = None
     size: int | None = None
+    options: Mapping[str, str] = field(default_factory=dict)
 
 
 class Owners:
@@ -139,6 +140,7 @@ def write_rows(
             "NodeID": node,
             "Node": name,
             "Labels": dict(volumes[volume].labels),
+            "Options": dict(volumes[volume].options),
             "Size": volumes[volume].size,
             "InUse": volumes[volume].in_use,
             "Services": owners.services(volume),

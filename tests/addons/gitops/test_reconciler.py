@@ -313,11 +313,11 @@ def test_a_followed_stack_fetches_first_and_then_rests(site):
     site.settle()
     assert site.fetched == [(image(1), {})] * len(site.cluster.state.nodes)
     assert site.running() == {"shop_web": image(1)}
-    index = site.cluster.state.index
+    index, reads = site.cluster.state.index, site.reads
     for site.number in (1, 0, 1):
         site.settle()
         assert list(site.conditions()) == ["stack-followed" if site.number else "stack-follow"]
-    assert (site.cluster.state.index, site.reads) == (index, 1)
+    assert (site.cluster.state.index, site.reads) == (index, reads)
 
 
 @pytest.mark.parametrize("is_first", [True, False])
