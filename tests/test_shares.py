@@ -143,10 +143,10 @@ async def test_a_volume_is_a_folder_of_a_server() -> None:
         # Each fails alone, with its reason, and without its password.
         await run("docker", *CREATE, *CIFS, "o=username=site,password=not-his", "wrong")
         said = await refused("docker", "run", "--name=guest", "-v", "wrong:/d", "busybox", "true")
-        assert "volume wrong: //nas.lan/data (cifs) cannot be mounted: Permission denied" in said
+        assert "volume wrong (cifs) cannot be mounted: Permission denied" in said
         await run("docker", *CREATE, *NFS, "o=addr=nosuch.lan,nfsvers=4", "lost")
         said += await refused("docker", "run", "-v", "lost:/d", "busybox", "true")
-        assert "the server nosuch.lan has no address" in said
+        assert "its server has no address" in said
         await run("docker", *CREATE, *NFS, "o=addr=nas.lan", "old")
         said += await refused("docker", "run", "-v", "old:/d", "busybox", "true")
         assert "without nfsvers= in its options the kernel asks for version 3" in said

@@ -58,10 +58,14 @@ def fill_in(
     words, budget = _words(task, place, address), Budget(CHARACTERS_MAX, WORK_MAX)
 
     def fill(text: str, field: str) -> str:
-        return expand(text, words, field, lenient=lenient, budget=budget)
+        is_secret = field.startswith(("command", "env", "volume option"))
+        return expand(text, words, field, lenient=lenient, budget=budget, is_secret=is_secret)
 
     def fill_values(values: Mapping[str, str], field: str) -> dict[str, str]:
         return {name: fill(value, field) for name, value in values.items()}
+
+    def fill_variable(container: ContainerTemplate, entry: str) -> str:
+        return fill(_sparing_secrets(entry, container), f"env {entry.partition('=')[0][:60]}")
 
     def fill_words(container: ContainerTemplate, texts: Iterable[str]) -> tuple[str, ...]:
         if TEMPLATED not in container.labels:
@@ -74,7 +78,7 @@ def fill_in(
             command=fill_words(container, container.command),
             args=fill_words(container, container.args),
             hostname=fill(container.hostname, "hostname"),
-            env=tuple(fill(_sparing_secrets(entry, container), "env") for entry in container.env),
+            env=tuple(fill_variable(container, entry) for entry in container.env),
             mounts=tuple(
                 replace(
                     mount,
@@ -125,18 +129,23 @@ def _expand_payload(
     container: ContainerTemplate,
     payloads: Mapping[str, PayloadView],
 ) -> str:
-    """A failure is shown to users and logged: it quotes neither *text* nor what a secret holds."""
+    """A failure is shown to users and logged: it quotes neither *text* nor what it reads."""
     functions, asked = _payload_functions(container, payloads), list[str]()
 
     def secret(name: str) -> str:
         asked.append(name)
         return str(functions["secret"](name))
 
+    def config(name: str) -> str:
+        asked.append(name)
+        return str(functions["config"](name))
+
     def env(name: str) -> str:
+        asked.append(name)
         return PLACEHOLDER.sub(lambda match: secret(match[1]), functions["env"](name))
 
     try:
-        template = Template(text, {**functions, "secret": secret, "env": env})
+        template = Template(text, {**functions, "secret": secret, "config": config, "env": env})
         return template.render(words, Budget(CHARACTERS_MAX, WORK_MAX))
     except TemplateError as exc:
         missing = re.fullmatch(r"\w+: the service has no \w+ as '(.*)'", str(exc))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 
 from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.linux import program_name
 
 #: What a shell says of a command that is not there, that cannot be run, of all else.
 NOT_FOUND, NOT_EXECUTABLE, FAILED = 127, 126, 128
@@ -34,7 +35,7 @@ def exec_refusal(failure: RuntimeFailure, command: str) -> str:
     elif failure.step == "execute":
         if failure.errno == errno.EACCES:
             why = "permission denied"
-        elif why == f'command "{command}" not found in the image':
+        elif why == f'command "{program_name(command)}" not found in the image':
             stated = f"stat {command}: no such file or directory"
             why = stated if "/" in command else "executable file not found in $PATH"
         why = f'exec: "{command}": {why}'

@@ -175,7 +175,11 @@ class Executor:
             nonlocal fault
             fault = await find_fault()
             logger.info("container unhealthy id=%s reason=%r", id_, fault)
-            await self.blame(id_, fault)
+            cause = Cause(fault=fault)
+            if run.health.status is Health.UNHEALTHY and run.health.checks:
+                last = run.health.checks[-1]
+                cause = replace(cause, check_code=last.code, check_output=str(last.output))
+            await self.records.store(id_, cause=cause)
 
         waits: list[Callable[[], Awaitable[object]]] = [partial(self.wait, id_), record_fault]
         await wait_any([*waits, until] if until else waits)

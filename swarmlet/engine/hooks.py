@@ -11,13 +11,14 @@ from functools import partial
 
 import trio
 
-from swarmlet.engine.health.checker import is_ending, reason_of, run_inside
+from swarmlet.engine.health.checker import OwnWords, is_ending, log_output, reason_of, run_inside
 from swarmlet.engine.health.config import address_of
 from swarmlet.engine.runrecords import RunRecords
 from swarmlet.engine.spec import merge_env
 from swarmlet.model import Hook
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
+from swarmlet.runtime.linux import program_name
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.numerals import is_number
@@ -51,11 +52,10 @@ async def run_hooks(
             return "the container does not run"
         left = max(0.0, deadline - trio.current_time())
         code, output = await _run(supervisor, state, hook, left, is_start)
-        if code == -1:
-            output = f"no answer within {left:g} s"
         if code:
-            shown = hook.command[:1] if _is_url(hook) else hook.command  # a header may be secret
-            return f"{' '.join(shown)[:100]!r} failed: {reason_of(code, output)[-200:]}"
+            log_output(container, output)
+            reason = f"no answer within {left:g} s" if code == -1 else reason_of(code, output)
+            return f"{program_name(hook.command[0])[:100]!r} failed: {reason[-200:]}"
     return ""
 
 
@@ -75,10 +75,11 @@ async def _run(
     try:
         asked = address_of(("CMD-SHELL", *hook.command)) if _is_url(hook) else None
     except UnusableTemplate as refused:
-        return 1, str(refused)
+        return 1, OwnWords(refused)
     if asked is not None:
         with trio.move_on_after(seconds):
-            return await call_url(state.pid, asked, waits=is_start)
+            code, said = await call_url(state.pid, asked, waits=is_start)
+            return code, OwnWords(said)
         return -1, ""
     own = state.spec.process
     process = replace(

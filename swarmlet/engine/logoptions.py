@@ -165,7 +165,13 @@ def log_config(
         "ContainerEnv": list(env),
         "ExtraAttributes": lambda _: attributes,
     }
-    tag = expand(given.get("tag", ""), {**words, **more}, "log option tag", functions=TAG_FUNCTIONS)
+    tag = expand(
+        given.get("tag", ""),
+        {**words, **more},
+        "log option tag",
+        functions=TAG_FUNCTIONS,
+        is_secret=True,
+    )
     _check_delivery(given)
     match driver:
         case "journald":
@@ -220,7 +226,7 @@ def _server(
             form = given.get("syslog-format", "")
             if form not in SYSLOG_FORMATS:
                 known = ", ".join(filter(None, SYSLOG_FORMATS))
-                raise UnusableTemplate(f"log option syslog-format: {form[:40]!r} is not {known}")
+                raise UnusableTemplate(f"log option syslog-format: is not {known}")
             address = given.get("syslog-address") or SYSLOG_SOCKET
             return runtime.LogServer(
                 address=_address(address, "syslog-address", 514),
@@ -286,9 +292,7 @@ def _address(text: str, option: str, usual: int) -> str:
     found = _place(rest)
     if scheme not in schemes or found is None or int(found[2] or 1) not in range(1, 65536):
         forms = " or ".join(f"{scheme}://HOST:{usual}" for scheme in schemes)
-        raise UnusableTemplate(
-            f"log option {option}: {text[:60]!r} is not supported; write {forms}"
-        )
+        raise UnusableTemplate(f"log option {option}: this address is not supported; write {forms}")
     return f"{'tcp' if scheme in SECURE else scheme}://{found[1]}:{found[2] or usual}"
 
 
@@ -303,14 +307,14 @@ def _facility(text: str) -> int:
     named |= {f"local{number}": 16 + number for number in range(8)}
     known = {**named, **{str(number): number for number in range(24)}}
     if text not in known:
-        raise UnusableTemplate(f"log option syslog-facility: {text[:40]!r} is not known")
+        raise UnusableTemplate("log option syslog-facility: is not known")
     return known[text]
 
 
 def _is_true(given: Mapping[str, str], option: str, usual: bool) -> bool:
     text = given.get(option, str(usual))
     if text not in (*YES, *NO):
-        raise UnusableTemplate(f"log option {option}: {text[:40]!r} is not true or false")
+        raise UnusableTemplate(f"log option {option}: is not true or false")
     return text in YES
 
 
@@ -325,14 +329,14 @@ def _chosen(given: Mapping[str, str], option: str, there: Mapping[str, str]) -> 
         try:
             names |= matching(pattern, there)
         except BadExpression as exc:
-            raise UnusableTemplate(f"log option {option}-regex: {pattern[:60]!r} {exc}") from None
+            raise UnusableTemplate(f"log option {option}-regex: it {exc}") from None
     return {name: value for name, value in there.items() if name in names}
 
 
 def _check_delivery(given: Mapping[str, str]) -> None:
     mode = given.get("mode", "")
     if mode not in ("", *MODES):
-        raise UnusableTemplate(f"log option mode: {mode[:40]!r} is not {' or '.join(MODES)}")
+        raise UnusableTemplate(f"log option mode: is not {' or '.join(MODES)}")
     if size := given.get("max-buffer-size", ""):
         if mode != "non-blocking":
             raise UnusableTemplate("log option max-buffer-size: goes with mode=non-blocking only")

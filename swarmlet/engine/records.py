@@ -378,6 +378,9 @@ class Cause:
     fault: str = ""  # that a check or a hook has found
     by_user: bool = False
     with_host: bool = False
+    #: The exit code and the output of the health check that found the fault. For admins only.
+    check_code: int = 0
+    check_output: str = ""
 
 
 NO_CAUSE, BY_USER, WITH_HOST = Cause(), Cause(by_user=True), Cause(with_host=True)

@@ -18,7 +18,7 @@ from signal import SIGKILL
 from swarmlet.engine.container import Container, Phase
 from swarmlet.engine.errors import Conflict
 from swarmlet.engine.executor import Executor
-from swarmlet.engine.health.checker import HealthLog
+from swarmlet.engine.health.checker import Check, HealthLog
 from swarmlet.engine.networks.table import NetworkTable
 from swarmlet.engine.overrides import Overrides
 from swarmlet.engine.records import (
@@ -28,6 +28,7 @@ from swarmlet.engine.records import (
     ContainerConfig,
     ContainerRecord,
     Ended,
+    Health,
     PublishedPort,
 )
 from swarmlet.engine.spec import MARK, config_in
@@ -186,11 +187,16 @@ class TaskContainers:
             restarts=known.restarts if known is not None else 0,
             ports=known.ports if known is not None and runs else (),
         )
+        health, cause = known.health if known is not None else HealthLog(), record.cause
+        if end is not None and cause.check_code and not health.checks:
+            health = HealthLog(Health.UNHEALTHY)  # its task's error does not have the output
+            at = end.finished_at
+            health.checks.append(Check(at, at, cause.check_code, cause.check_output))
         return TaskContainer(
             record=record,
             state=state,
             address=next(iter(addresses), "") if runs else "",
-            health=known.health if known is not None else HealthLog(),
+            health=health,
             is_renamed=bool(given),
             is_log_only=known is not None and known.is_log_only,
         )

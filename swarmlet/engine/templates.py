@@ -29,8 +29,21 @@ def expand(
     functions: Functions | None = None,
     lenient: bool = False,
     budget: Budget | None = None,
+    is_secret: bool = False,
 ) -> str:
-    """Return *text* filled in with *words*; *field* has the text. Raises UnusableTemplate."""
+    """Return *text* filled in with *words*; *field* has the text. Raises UnusableTemplate.
+
+    If viewers may not see the field (*is_secret*), an error quotes no part of it.
+    """
+
+    def refusal(what: str, exc: TemplateError) -> UnusableTemplate:
+        if is_secret and str(exc).endswith(("takes too many steps", "result is too long")):
+            return UnusableTemplate(f"{field}: its template cannot be {what}: {exc}")
+        if is_secret:
+            example = 'write for example {{.Task.Slot}}, or {{"{{"}} for the two braces'
+            return UnusableTemplate(f"{field}: its template cannot be {what}; {example}")
+        return UnusableTemplate(f"{field}: {text[:60]!r} cannot be {what}: {exc}")
+
     if "{{" not in text:
         return text
     try:
@@ -38,11 +51,11 @@ def expand(
     except TemplateError as exc:
         if lenient:
             return text
-        raise UnusableTemplate(f"{field}: {text[:60]!r} cannot be read: {exc}") from None
+        raise refusal("read", exc) from None
     try:
         return template.render(words, budget or Budget(CHARACTERS_MAX, WORK_MAX))
     except TemplateError as exc:
-        raise UnusableTemplate(f"{field}: {text[:60]!r} cannot be filled in: {exc}") from None
+        raise refusal("filled in", exc) from None
 
 
 def task_words(id_: str, name: str, slot: int, node: str) -> dict[str, str]:

@@ -289,7 +289,7 @@ def _check_container(container: ContainerTemplate, path: str) -> None:
             raise SpecError(f"{path}.hostname", f"{hostname!r} is not a host name")
     for position, entry in enumerate(container.env):
         if entry.startswith("=") or not entry:
-            raise SpecError(f"{path}.env[{position}]", f"{entry!r} names no variable")
+            raise SpecError(f"{path}.env[{position}]", "names no variable")
         if "\0" in entry:
             raise SpecError(f"{path}.env[{position}]", "holds a NUL character")
     if container.directory and not container.directory.startswith("/"):
@@ -344,7 +344,7 @@ def _check_container(container: ContainerTemplate, path: str) -> None:
 
 def _check_probe(check: Healthcheck, path: str) -> None:
     if check.test and check.test[0] not in ("NONE", "CMD", "CMD-SHELL"):
-        raise SpecError(f"{path}.test[0]", f"{check.test[0]!r}: not NONE, CMD or CMD-SHELL")
+        raise SpecError(f"{path}.test[0]", "is not NONE, CMD or CMD-SHELL")
     if len(check.test) == 1 and check.test[0] != "NONE":
         raise SpecError(f"{path}.test", "names no command")
     for name in ("interval", "timeout", "retries", "start_period", "start_interval"):

@@ -19,6 +19,7 @@ from swarmlet.runtime.linux import (
     LaunchError,
     Linux,
     other_machine,
+    program_name,
     rlimit_number,
 )
 from swarmlet.runtime.ministdlib import signal, suppress
@@ -295,7 +296,8 @@ class Launcher:
             if failure.errno == errno.E2BIG:
                 text = _too_long(args, variables)
             else:
-                text = _explain(head or _head(self.kernel, path), args[0], failure.errno or 0)
+                head = head or _head(self.kernel, path)
+                text = _explain(head, program_name(args[0]), failure.errno or 0)
             raise LaunchError(failure.errno, text, path) from None
 
     def _stay(self, command: str, seccomp: bytes | None) -> None:
@@ -375,10 +377,11 @@ class Launcher:
             if stat.S_ISREG(mode) and self.kernel.access(path, os.X_OK):
                 return path
             denied = True
+        shown = program_name(command)
         if denied:
-            text = f'command "{command}" is in the image, but this user may not execute it'
+            text = f'command "{shown}" is in the image, but this user may not execute it'
             raise LaunchError(errno.EACCES, text, command)
-        raise LaunchError(errno.ENOENT, f'command "{command}" not found in the image', command)
+        raise LaunchError(errno.ENOENT, f'command "{shown}" not found in the image', command)
 
 
 def be_init(command: int, capabilities: tuple[int, int, int], seccomp: bytes | None) -> None:

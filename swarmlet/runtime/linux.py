@@ -121,6 +121,18 @@ class Linux:
         fcntl.ioctl(fd, termios.TIOCSCTTY, 0)
 
 
+def program_name(command: str) -> str:
+    """Return what an error may quote of a command's first word.
+
+    By mistake that may be a whole command line, `NAME=value` or a URL, and viewers read errors.
+    """
+    start = len(command) - len(command.lstrip())
+    for at, sign in enumerate(command[start:], start):
+        if sign.isspace() or sign in "=?" or command.startswith("://", at):
+            return f"{command[: at + 1]}..."
+    return command
+
+
 def other_machine(head: bytes) -> str:
     """Say for which machine the program is that begins with *head*; "" if it is for this one."""
     if not head.startswith(b"\x7fELF") or len(head) < 20:

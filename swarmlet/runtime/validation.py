@@ -65,7 +65,7 @@ def validate_process(process: Process, path: str = "process") -> None:
         for index, value in enumerate(values):
             require("\0" not in value, f"{path}.{name}[{index}]", "holds a NUL byte")
     for index, value in enumerate(process.env):
-        require("=" in value[1:], f"{path}.env[{index}]", f"must be NAME=VALUE, not {value!r}")
+        require("=" in value[1:], f"{path}.env[{index}]", "must be NAME=VALUE")
     absolute(f"{path}.cwd", process.cwd)
     for name in ("bounding", "effective", "permitted", "inheritable", "ambient"):
         for capability in getattr(process.capabilities, name):

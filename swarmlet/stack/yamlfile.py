@@ -176,7 +176,7 @@ class _Reader:
             _check_depth(depth + 1, place)
             is_map = isinstance(event, yaml.MappingStartEvent)
             if event.tag not in (None, "!", YAML + ("map" if is_map else "seq"), RESET, OVERRIDE):
-                raise Unreadable(place, f"the tag {_short(event.tag)} is not known")
+                raise Unreadable(place, "this tag is not known; put a text with ! first in quotes")
             value, height = self._map(place, depth + 1) if is_map else self._items(place, depth + 1)
             self._parser.get_event()  # its end
             node = _Node(value, place, event.tag, height=height + 1)
@@ -187,7 +187,9 @@ class _Reader:
 
     def _alias(self, name: str, place: Place, depth: int) -> _Node:
         if name not in self._anchors:
-            raise Unreadable(place, f"the alias *{name} has no anchor &{name} before it")
+            raise Unreadable(
+                place, "this alias has no anchor before it; put a text with * first in quotes"
+            )
         if (anchor := self._anchors[name]) is None:
             raise Unreadable(place, "contains itself by an alias")
         node, values, characters = anchor
@@ -265,7 +267,9 @@ class _Reader:
                     return Real(text)
                 except ValueError:
                     pass
-        raise Unreadable(place, f"{text[:40]!r} does not go with {_short(tag)}")
+        raise Unreadable(
+            place, "the value does not go with its tag; put a text with ! first in quotes"
+        )
 
     def _whole(self, text: str) -> Any:
         if len(text) > DIGITS_MAX:
@@ -283,7 +287,3 @@ class _Reader:
 def _check_depth(depth: int, place: Place) -> None:
     if depth > DEPTH_MAX:
         raise Unreadable(place, TOO_DEEP)
-
-
-def _short(tag: str) -> str:
-    return tag.replace(YAML, "!!")

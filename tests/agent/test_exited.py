@@ -16,7 +16,6 @@ from swarmlet.agent.exited import recall_failure
 from swarmlet.agent.task import LocalTask
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
-from swarmlet.engine.health.checker import reason_of
 from swarmlet.model import ENDS_KEPT, Desired, End, RestartCondition, RestartPolicy, TaskState
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
 
@@ -126,7 +125,6 @@ async def test_what_a_program_wrote_is_quoted_without_its_colours(
         await crash(host, 1)
         await until(lambda: bool(worker.observations[VICTIM].ends))
         assert worker.observations[VICTIM].ends[0].last_words == "no database"
-    assert reason_of(1, written.decode()) == "no database"
 
 
 async def test_how_long_a_task_was_ready_is_told_by_a_daemon_that_saw_it_all(

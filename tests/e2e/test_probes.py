@@ -113,7 +113,7 @@ async def test_a_pod_gets_connections_while_it_is_ready() -> None:
         assert again.stdout.startswith("Nothing has changed")
 
         await s.create("plain", "--detach", "--ready-cmd", "ls /ready", "--ready-interval", "100ms")
-        await status(s, "plain", State="starting", Err="not ready: ls: /ready: No such file")
+        await status(s, "plain", State="starting", Err="not ready: exit code 1")
         await h1.run("swarmlet", "service", "update", "--detach", "--ready-cmd", "", "plain")
         await s.wait_running("plain", 1)
 

@@ -67,11 +67,11 @@ async def test_a_volume_of_a_service_is_what_its_options_say() -> None:
 
         # One that cannot be mounted fails its task, with the kernel's reason and no password.
         missing = mount.replace(str(data), "/nosuch").replace("src=disk", "src=other")
-        await refused(host, "bad", missing, "/nosuch (bind) cannot be mounted: No such file")
+        await refused(host, "bad", missing, "(bind) cannot be mounted: No such file")
         share = "type=volume,src=share,dst=/d,volume-opt=type=cifs,volume-opt=device=//127.0.0.1/d"
         share += ',"volume-opt=o=username=site,password=not-his"'
         # This kernel knows no CIFS, or nobody serves it here.
-        reason = "volume share: //127.0.0.1/d (cifs) cannot be mounted: "
+        reason = "volume share (cifs) cannot be mounted: "
         assert "not-his" not in await refused(host, "guest", share, reason)
         assert "not-his" not in host.log.read_text()
 

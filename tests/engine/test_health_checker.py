@@ -71,7 +71,7 @@ def test_a_line_that_is_a_url_is_one(line: str, parts: tuple[str, str, int, str]
     ],
 )
 def test_a_url_that_cannot_be_asked_is_refused(line: str) -> None:
-    with pytest.raises(UnusableTemplate, match=line):
+    with pytest.raises(UnusableTemplate, match="the URL"):
         address_of(("CMD-SHELL", line))
 
 
@@ -110,6 +110,7 @@ async def test_containers_are_asked_in_their_own_network(tmp_path: Path) -> None
                 until=lambda found: found.output == "HTTP/1.1 503 Busy",
             )
             assert found == Verdict(Health.UNHEALTHY, "HTTP/1.1 503 Busy")
+            assert checker.reason_of(1, found.output) == "HTTP/1.1 503"
             await supervisor.remove("c", force=True)
     finally:
         lab.clean()
@@ -388,17 +389,12 @@ async def test_a_pause_counts_neither_in_the_start_period_nor_after_a_change(
 
 
 @pytest.mark.parametrize(
-    ("written", "kept", "reason"),
-    [
-        (b"", "", "exit code 1"),
-        (b" no\n", " no\n", "no"),
-        (b"a" * 4096, "a" * 4096, "a" * 512),
-        (b"a" * 4097, "a" * 4096 + "...", "a" * 512),
-    ],
+    ("written", "kept"),
+    [(b"", ""), (b" no\n", " no\n"), (b"a" * 4096, "a" * 4096), (b"a" * 4097, "a" * 4096 + "...")],
     ids=["silent", "spaces", "full", "more"],
 )
-async def test_output_is_kept_as_written_and_the_reason_is_short(
-    written: bytes, kept: str, reason: str
+async def test_output_is_kept_as_written_and_is_not_in_the_reason(
+    written: bytes, kept: str
 ) -> None:
     class Ended(nullcontext[None]):
         stdout, stderr = trio.testing.MemoryReceiveStream(), None
@@ -413,7 +409,7 @@ async def test_output_is_kept_as_written_and_the_reason_is_short(
 
     supervisor: Any = SimpleNamespace(enter=exec_)
     assert await checker.run_inside(supervisor, "c", Process(args=("check",)), 60) == (1, kept)
-    assert checker.reason_of(1, kept) == reason
+    assert checker.reason_of(1, kept) == "exit code 1"
 
 
 @pytest.mark.parametrize(

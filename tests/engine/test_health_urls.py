@@ -105,7 +105,7 @@ async def test_early_hints_are_not_the_answer() -> None:
 async def test_grpc_is_asked_for_the_server_or_one_service() -> None:
     assert await asked(health, "grpc://:{}") == (0, "SERVING")
     assert await asked(health, "grpc://:{}/a.Db") == (1, "NOT_SERVING")
-    unknown = "the server has no health status for the service 'a.No'"
+    unknown = "the server has no health status for that service"
     assert await asked(health, "grpc://:{}/a.No") == (1, unknown)
     plain = partial(says, b"HTTP/1.1 200 OK\r\n\r\n")
     assert await asked(plain, "grpc://:{}") == (1, "the answer is not gRPC")

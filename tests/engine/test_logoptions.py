@@ -78,7 +78,7 @@ def test_an_empty_option_of_a_server_says_nothing(option: str) -> None:
     ],
 )
 def test_an_option_of_a_server_that_is_wrong_is_named(option: str, text: str) -> None:
-    with pytest.raises(UnusableTemplate, match=f"log option {option}: '{text}'"):
+    with pytest.raises(UnusableTemplate, match=f"log option {option}: .*is not"):
         made(option.partition("-")[0], {option: text})
 
 

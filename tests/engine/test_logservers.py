@@ -44,7 +44,7 @@ async def test_a_server_is_found_again_by_its_name() -> None:
         done = await b.docker("run", "--rm", *away, "busybox", "true")
         assert "WARNING: The log's server 127.0.0.1:7001 cannot be reached" in done.stderr
         address = "opt=fluentd-address=sink.invalid:7001"
-        with pytest.raises(LabError, match="invalid cannot be found"):
+        with pytest.raises(LabError, match="server cannot be found"):
             await run("refused", "driver=fluentd", address)
         await run("early", "driver=fluentd", address, "opt=fluentd-async=true")
         told = b.host.outside(b.host.run_dir / "zygote.log")

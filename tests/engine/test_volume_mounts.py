@@ -57,7 +57,7 @@ def test_options_are_those_of_mount(options: dict[str, str], meant: FileSystem |
         ({"type": "nfs"}, "device: is missing"),
         ({"type": "none", "device": "/srv"}, "needs o=bind"),
         ({"type": "none", "o": "bind", "device": "/srv/../etc"}, "not an absolute path"),
-        ({"type": "none", "o": "bind,uid=5", "device": "/srv"}, "'uid=5' does not go with bind"),
+        ({"type": "none", "o": "bind,uid=5", "device": "/srv"}, "'uid' does not go with bind"),
         ({"type": "../x", "device": "x"}, "not a type of file system"),
         ({**TMPFS, "size": "1g"}, "size: goes with a directory only"),
         ({"size": "much"}, "'much' is not a size"),
@@ -131,7 +131,7 @@ async def test_it_is_mounted_for_the_first_and_idle_after_the_last(
     await mount_volumes(volumes, ["fast"], "three")
     volumes.leave("three")
     assert not volumes.is_idle(name, uses), "asked for again before it was unmounted"
-    assert kernel.calls == ["mount fast", *["look volume fast: tmpfs (tmpfs)"] * 2]
+    assert kernel.calls == ["mount fast", *["look volume fast (tmpfs)"] * 2]
     await remove_volume(volumes, "fast")
     assert kernel.calls[3:] == ["unmount fast"]
     assert volumes.find("fast") is None

@@ -88,7 +88,7 @@ async def test_what_cannot_be_is_said() -> None:
 
         await b.docker("volume", "create", *BIND, "device=/nosuch", "gone")
         said = await b.refused("run", "-v", "gone:/x", "busybox", "true", code=125)
-        assert "/nosuch (bind) cannot be mounted: No such file or directory" in said
+        assert "(bind) cannot be mounted: No such file or directory" in said
         # A folder with files never stands in for what was asked.
         await b.docker("run", "--rm", "-v", "site:/var/www", "busybox", "true")
         mount = "type=volume,source=site,target=/x,volume-opt=type=tmpfs,volume-opt=device=tmpfs"

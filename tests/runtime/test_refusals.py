@@ -68,4 +68,4 @@ async def test_a_certificate_for_the_log_that_is_gone(lab: Lab) -> None:
         assert supervisor.containers["c"].status is Status.RUNNING
         await supervisor.kill("c", "SIGUSR1")
         await wait_for_output(supervisor, "c", "still")
-    assert str(ca) in (lab.run_dir / "zygote.log").read_text()
+    assert "cannot read its ca file" in (lab.run_dir / "zygote.log").read_text()

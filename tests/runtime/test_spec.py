@@ -44,7 +44,7 @@ def test_json_holds_only_what_is_not_default() -> None:
         ({"process": {}}, "process.args: is required"),
         ({"process": None}, "process: is required"),
         ({"process": {"args": ["a\0b"]}}, "process.args[0]: holds a NUL byte"),
-        ({"process": {"args": ["a"], "env": ["x"]}}, "process.env[0]: must be NAME=VALUE, not 'x'"),
+        ({"process": {"args": ["a"], "env": ["x"]}}, "process.env[0]: must be NAME=VALUE"),
         ({"process": {"args": ["a"], "cwd": "tmp"}}, "process.cwd: must be an absolute path"),
         ({"process": {"args": ["a"], "cwd": "/a/../b"}}, "process.cwd: must not climb with '..'"),
         (

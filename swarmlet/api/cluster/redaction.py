@@ -22,12 +22,13 @@ from swarmlet.model import (
     ServiceSpec,
     TaskTemplate,
 )
+from swarmlet.runtime.linux import program_name
 
 MASK = "********"
 #: Fields that hold the words of a command.
 _COMMANDS: Final = ("Args", "Cmd", "Command", "Entrypoint", "OnBuild")
 #: An object without any of these fields has nothing to redact.
-_SUSPECTS: Final = frozenset({*_COMMANDS, "Config", "Data", "Env", "Options", "Test"})
+_SUSPECTS: Final = frozenset({*_COMMANDS, "Config", "Data", "Env", "Options", "Output", "Test"})
 #: Options of volume and log drivers whose values are no secret.
 _PLAIN_OPTIONS: Final = frozenset({"type", "size", "copies", "failover", "max-size", "max-file"})
 #: In the text of a JSON string: the user and password of a URL, and what follows `password=`.
@@ -127,6 +128,10 @@ def _redact_object(members: dict[str, Any]) -> dict[str, Any]:
             members[name] = [MASK] * len(words)
     if isinstance(test := members.get("Test"), list):  # of a health check; its kind comes first
         members["Test"] = test[:1] + [MASK] * len(test[1:])
+    if "Output" in members and isinstance(members.get("ExitCode"), int):  # of a health check
+        members["Output"] = MASK
+    if isinstance(members.get("Args"), list) and isinstance(members.get("Path"), str):
+        members["Path"] = program_name(members["Path"])
     if "ImageID" in members and "Command" in members:  # a row of the list of containers
         members["Command"] = MASK
     if "Data" in members and isinstance(members.get("Labels"), dict):  # the spec of a config

@@ -11,6 +11,7 @@ Where Docker takes a line for the container's shell, a line that is a URL is ask
 from __future__ import annotations
 
 import dataclasses
+import logging
 import os
 import re
 import signal
@@ -27,10 +28,12 @@ import trio
 from swarmlet.docker.times import duration
 from swarmlet.engine.health.config import address_of, command_of, ends_with_its_program
 from swarmlet.engine.records import Health
+from swarmlet.engine.taskids import TASK_ID
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import Healthcheck
 from swarmlet.model.specs import INITIAL_DELAY
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
+from swarmlet.runtime.linux import program_name
 from swarmlet.runtime.pids import is_same_process, read_stat
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import ContainerSpec, Process
@@ -39,6 +42,8 @@ from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import UnusableTemplate
 lazy from swarmlet.engine.health.urls import ask_url
+
+logger = logging.getLogger(__name__)
 
 # What a program wrote for a terminal, made fit to be quoted in a task's status.
 
@@ -55,7 +60,7 @@ def plain(text: str) -> str:
 
 #: Bytes of a check's output that are kept for `inspect`, as many as Docker keeps.
 OUTPUT_BYTES_MAX = 4096
-#: Characters of it in a task's error, which the managers store.
+#: Characters of a reason in a task's error, which the managers store.
 REASON_CHARACTERS_MAX = 512
 #: Seconds for a check that is not late to end by itself, once its answer is not wanted any more.
 FINISHING_SECONDS = 1.0
@@ -72,6 +77,15 @@ CHECKS_MAX = 5
 EXEC_TIMEOUT = 60.0
 #: The attribute by which the events of a check differ from those of a user's `exec`.
 OF_CHECK = "swarmlet.healthcheck"
+
+
+class OwnWords(str):
+    """What swarmlet itself says of a check or a hook, in the place of a program's output.
+
+    A program may print its arguments and variables, so only these get into a task's error.
+    """
+
+    __slots__ = ()
 
 
 class Tell(Protocol):
@@ -149,7 +163,7 @@ async def follow_health(
 ) -> str:
     """Check the container again and again, keep its *log*, and *publish* its events.
 
-    With *until_unhealthy*, return what the check has said once the container is unhealthy.
+    With *until_unhealthy*, return why the check has failed once the container is unhealthy.
     """
     verdicts = watch_health(supervisor, container.id, container.spec, check, publish)
     async with aclosing(verdicts):
@@ -158,6 +172,7 @@ async def follow_health(
                 publish(verdict.action)
                 changed(verdict.health)
             if until_unhealthy and verdict.health is Health.UNHEALTHY:
+                log_output(container.id, verdict.output)
                 return reason_of(verdict.code, verdict.output)
     raise AssertionError("a health check never ends")
 
@@ -244,24 +259,27 @@ async def ask(
     try:
         asked = address_of(check.test)
     except UnusableTemplate as refused:  # the image's, or accepted by an older release
-        return 1, str(refused)
-    late = f"Health check exceeded timeout ({duration(check.timeout)})"
+        return 1, OwnWords(refused)
+    late = OwnWords(f"Health check exceeded timeout ({duration(check.timeout)})")
     if asked is not None:
         state = supervisor.state_of(container)
         if state is None or not state.status.running:
-            return 1, "the container does not run"
+            return 1, OwnWords("the container does not run")
         if state.status is Status.PAUSED:  # the kernel would still accept a connection
-            return 1, "the container is paused"
+            return 1, OwnWords("the container is paused")
         with trio.move_on_after(check.timeout):
-            return await ask_url(state.pid, asked)
+            code, said = await ask_url(state.pid, asked)
+            return code, OwnWords(said)
         return -1, late
     process = dataclasses.replace(
         spec.process, args=command_of(check.test), terminal=False, stdin=False
     )
     code, about = -1, {"execID": os.urandom(32).hex(), OF_CHECK: "true"}
     if tell is not None:
+        is_task = TASK_ID in spec.annotations
+        command = program_name(process.args[0]) if is_task else " ".join(process.args)
         for action in ("exec_create", "exec_start"):
-            tell(f"{action}: {' '.join(process.args)}", **about)
+            tell(f"{action}: {command}", **about)
     try:
         code, output = await run_inside(supervisor, container, process, check.timeout, EXEC_TIMEOUT)
     finally:
@@ -290,7 +308,7 @@ async def run_inside(
         try:
             session = await supervisor.enter(container, process)
         except (RuntimeFailure, SpecError, OSError) as exc:  # OSError: no pipe is left, say
-            return 1, str(exc)
+            return 1, OwnWords(exc)
         due = min(scope.deadline, trio.current_time() + seconds)
         scope.deadline = due + STALL_SECONDS
         async with session, _ended(session, process.args, due):
@@ -303,7 +321,7 @@ async def run_inside(
             return status.code, _text_of(output)
     assert scope.cancelled_caught
     if session is None:
-        return 1, f"the command could not be started within {time_limit + seconds:g} s"
+        return 1, OwnWords(f"the command could not be started within {time_limit + seconds:g} s")
     return -1, _text_of(output)
 
 
@@ -324,8 +342,21 @@ def _text_of(output: bytearray) -> str:
 
 
 def reason_of(code: int, output: str) -> str:
-    """Return in short why a check or a hook has failed; "" if it has not."""
-    return (plain(output).strip()[:REASON_CHARACTERS_MAX] or f"exit code {code}") if code else ""
+    """Return in short why a check or a hook has failed; "" if it has not. Viewers may read it."""
+    if not code:
+        return ""
+    if isinstance(output, OwnWords):
+        status = re.match(r"HTTP/1\.[01] \d{3}", output)  # the server chooses the words after it
+        return status[0] if status else plain(output)[:REASON_CHARACTERS_MAX]
+    return "it took too long" if code == -1 else f"exit code {code}"
+
+
+def log_output(container: str, output: str) -> None:
+    """Write what reason_of() leaves out to the daemon's log, which only root reads."""
+    if not isinstance(output, OwnWords) and (text := plain(output).strip()):
+        logger.info(
+            "check or hook failed id=%s output=%r", container, text[-REASON_CHARACTERS_MAX:]
+        )
 
 
 @asynccontextmanager

@@ -95,21 +95,21 @@ def address_of(test: tuple[str, ...]) -> CheckedAddress | None:
     if match is None:
         if re.match(r"(https?|tcp|grpc)://\S*\Z", line):
             raise UnusableTemplate(
-                f"{line[:80]!r} cannot be asked; write for example http://:8080/ready or tcp://:5432"
+                "the URL cannot be asked; write for example http://:8080/ready or tcp://:5432"
             )
         return None
     host = match["host"] if match["host"] != "localhost" else ""
     port = int(match["port"] or _PORTS.get(match["scheme"], 0))
     if not 0 < port <= _PORT_MAX:
-        raise UnusableTemplate(f"{line[:80]!r} needs a port from 1 to {_PORT_MAX}")
+        raise UnusableTemplate(f"the URL needs a port from 1 to {_PORT_MAX}")
     if host:
         try:
             ipaddress.IPv4Address(host)
         except ValueError:
-            raise UnusableTemplate(f"{line[:80]!r}: {host} is not an address") from None
+            raise UnusableTemplate("the host of the URL is not an address") from None
     path = match["path"] or "/"
     if match["scheme"] == "grpc" and len(path[1:].encode()) > _SERVICE_BYTES_MAX:
-        raise UnusableTemplate(f"{line[:80]!r}: a service has {_SERVICE_BYTES_MAX} bytes at most")
+        raise UnusableTemplate(f"the service in the URL has {_SERVICE_BYTES_MAX} bytes at most")
     headers = tuple(filter(_HEADER.fullmatch, test[2:]))
     return CheckedAddress(line, match["scheme"], host or LOOPBACK, port, path, headers)
 

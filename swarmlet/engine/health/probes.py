@@ -17,6 +17,7 @@ import trio
 from swarmlet.engine.health.checker import (
     ask,
     ask_unless_paused,
+    log_output,
     reason_of,
 )
 from swarmlet.engine.health.config import as_asked
@@ -64,6 +65,7 @@ class Probes:
         self._container = container
         self._gate = gate
         self._tell = tell
+        self._output = ""  # of the last check
         self._made_at = trio.current_time() - container.seconds_up
 
     @property
@@ -119,6 +121,7 @@ class Probes:
         gate.first_try = gate.first_try or trio.current_time() - self._started_at
         while reason := await self._ask_started(check):
             if self._is_late(check, gate.first_try):
+                log_output(self._container.id, self._output)
                 return f"its start check has not passed: {reason}"
             self._set(True, "")
             await trio.sleep(min(pause, check.interval))
@@ -137,6 +140,8 @@ class Probes:
                 self._set(False, "")
             elif gate.failures >= check.retries or not gate.was_ready:
                 is_news = gate.was_ready or self._is_late(check)
+                if is_news and not gate.error:
+                    log_output(self._container.id, self._output)
                 self._set(True, gate.error or (f"not ready: {reason}" if is_news else ""))
             await trio.sleep(check.interval if gate.was_ready else min(pause, check.interval))
             pause = min(2 * pause, check.interval)
@@ -145,7 +150,7 @@ class Probes:
         """Return why the check has failed; "" if it has passed."""
         await trio.sleep_until(self._started_at + check.start_period)
         container = self._container
-        return reason_of(*await ask(self._supervisor, container.id, container.spec, check))
+        return self._reason(*await ask(self._supervisor, container.id, container.spec, check))
 
     async def _ask_started(self, check: Healthcheck) -> str:
         """As _ask(), once the container is not paused."""
@@ -156,8 +161,12 @@ class Probes:
                 continue  # a pause may have made the start period longer
             answer = await ask_unless_paused(self._supervisor, container.id, container.spec, check)
             if answer is not None:
-                return reason_of(*answer)
+                return self._reason(*answer)
             await trio.sleep(LOOK_SECONDS)
+
+    def _reason(self, code: int, output: str) -> str:
+        self._output = output
+        return reason_of(code, output)
 
     def _is_late(self, check: Healthcheck, first_try: float = 0.0) -> bool:
         """Whether the container has had the time for all tries of *check*."""

@@ -134,7 +134,7 @@ async def _ask_grpc(stream: trio.abc.Stream, asked: CheckedAddress) -> tuple[int
                 status = STATUSES.get(bytes(body[5:end]), "UNKNOWN")
                 return int(status != "SERVING"), status
             if kind == RESET or (kind in (DATA, HEADERS) and flags & END_STREAM):
-                return 1, f"the server has no health status for the service {asked.path[1:]!r}"
+                return 1, "the server has no health status for that service"
     return 1, "the answer is not gRPC"
 
 

@@ -202,7 +202,7 @@ async def with_local_paths(spec: ContainerSpec, run_dir: Path) -> ContainerSpec:
     served = await servers_of(paths)
     # A host that boots from a server has the zygote's own code there, too.
     if server.address in served and served[server.address].target != "/":
-        raise UnusableTemplate(f"the log's socket {server.address} is on a file server")
+        raise UnusableTemplate("the log's socket is on a file server")
     for kind in [kind for kind, path in files.items() if path in served]:
         await wait_for_servers([files[kind]])
         data = await touch([files[kind]], partial(_read, files[kind]))
@@ -216,7 +216,9 @@ def _read(path: str) -> bytes:
         with open(path, "rb") as file:
             return file.read(FILE_BYTES_MAX)
     except OSError as failure:
-        raise UnusableTemplate(f"the log driver cannot read {path}: {failure.strerror}") from None
+        raise UnusableTemplate(
+            f"the log driver cannot read a file for TLS: {failure.strerror}"
+        ) from None
 
 
 def _keep(data: bytes, folder: Path) -> str:

@@ -121,7 +121,8 @@ def mounted_below(folder: Path) -> set[Path]:
 
 
 def named(name: str, source: FileSystem) -> str:
-    return f"volume {name}: {source.device} ({source.type or 'bind'})"
+    """Without its device: viewers read errors, and do not see the options of a volume."""
+    return f"volume {name} ({source.type or 'bind'})"
 
 
 async def _do(what: str, place: Path, *, time_limit: float = 0.0, **more: Any) -> None:

@@ -81,7 +81,7 @@ def with_address(fstype: str, device: str, data: Sequence[str]) -> list[str]:
         found = socket.getaddrinfo(name.strip("[]"), None, type=socket.SOCK_STREAM)
     except (socket.gaierror, UnicodeError) as failure:
         reason = getattr(failure, "strerror", None) or failure
-        raise OSError(0, f"the server {name} has no address: {reason}") from None
+        raise OSError(0, f"its server has no address: {reason}") from None
     # As Docker: one of IPv4 if there is any.
     address = min(found, key=lambda one: one[0] != socket.AF_INET)[4][0]
     others = [word for word in data if word.partition("=")[0] not in ("addr", "ip")]

@@ -109,9 +109,11 @@ def read_options(options: Mapping[str, str]) -> FileSystem | None:
             data.append(word)
     if flags & linux.MS_BIND:
         if not device.startswith("/") or ".." in device.split("/"):
-            raise BadVolume(f"volume option device: {device[:80]!r} is not an absolute path")
+            raise BadVolume("volume option device: is not an absolute path")
         if data:
-            raise BadVolume(f"volume option o: {data[0][:40]!r} does not go with bind")
+            raise BadVolume(
+                f"volume option o: {data[0].partition('=')[0][:40]!r} does not go with bind"
+            )
         return FileSystem("", device, flags, ())
     if type_ == "none":
         raise BadVolume("volume option o: type=none needs o=bind")

@@ -21,6 +21,7 @@ from swarmlet.runtime.external import calls
 from swarmlet.runtime.external.calls import LOG, Call
 from swarmlet.runtime.external.programs import find_init
 from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.linux import program_name
 from swarmlet.runtime.makers import Zygote, plan_file
 from swarmlet.runtime.mounttable import mounts_below, read_mountinfo
 from swarmlet.runtime.plan import Plan
@@ -213,10 +214,11 @@ def explain(container_id: str, name: str, log: str) -> RuntimeFailure:
     )
     if found := NO_COMMAND.search(text):
         command = found["runc"] or found["crun"]
-        text = f'command "{command}" not found in the image'
+        text = f'command "{program_name(command)}" not found in the image'
         return RuntimeFailure(container_id, text, EXECUTE, errno.ENOENT, command)
     if found := NO_PROGRAM.search(text):
-        text = f"command {found['runc'] or ''} is not executable, or this user may not execute it"
+        command = f'"{program_name(found["runc"][1:-1])}"' if found["runc"] else ""
+        text = f"command {command} is not executable, or this user may not execute it"
         return RuntimeFailure(container_id, " ".join(text.split()), EXECUTE, errno.EACCES)
     return RuntimeFailure(container_id, text if text.startswith(name) else f"{name}: {text}")
 

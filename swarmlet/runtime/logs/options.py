@@ -40,7 +40,7 @@ async def found_address(container_id: str, text: str) -> str:
         found = await trio.socket.getaddrinfo(*place, type=trio.socket.SOCK_DGRAM)
     except (OSError, UnicodeError) as exc:  # the second for a name such as "a..b"
         why = exc.strerror if isinstance(exc, OSError) else "no host can have that name"
-        reason = f"its log's server {place[0]} cannot be found: {why}"
+        reason = f"its log's server cannot be found: {why}"
         raise RuntimeFailure(container_id, reason) from None
     # `localhost` is ::1 first, but servers listen at 127.0.0.1, which is also where Docker sends.
     chosen = min((entry[4] for entry in found), key=lambda address: address[0] == "::1")

@@ -82,7 +82,7 @@ class Security:
             try:
                 open(options[name]).close()
             except OSError as failure:  # ssl would not say which file it is
-                text = f"the log driver cannot read {options[name]}: {failure.strerror}"
+                text = f"the log driver cannot read its {name} file: {failure.strerror}"
                 raise OSError(failure.errno, text) from None
         self._context = default_context(options.get("ca"))
         self._context.sslsocket_class = SecureSocket

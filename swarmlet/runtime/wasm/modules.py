@@ -12,7 +12,7 @@ import stat
 from contextlib import contextmanager, suppress
 
 from swarmlet.files.checksums import sum_of, sum_of_file
-from swarmlet.runtime.linux import LaunchError
+from swarmlet.runtime.linux import LaunchError, program_name
 from swarmlet.runtime.subpath import part_of
 from swarmlet.util.extras import how_to_add
 
@@ -57,14 +57,15 @@ def find(paths: Sequence[str]) -> tuple[str, bytes]:
 
     Raises LaunchError.
     """
-    failure = LaunchError(errno.ENOENT, f'module "{paths[0]}" not found in the image', paths[0])
+    text = f'module "{program_name(paths[0])}" not found in the image'
+    failure = LaunchError(errno.ENOENT, text, paths[0])
     for path in paths:
         try:
             data = _read(path)
         except FileNotFoundError, NotADirectoryError:
             continue
         except (PermissionError, IsADirectoryError) as error:  # as execvp(3): a later one may do
-            text = f'module "{path}" cannot be read: {error.strerror}'
+            text = f'module "{program_name(path)}" cannot be read: {error.strerror}'
             failure = LaunchError(error.errno, text, path)
             continue
         if not data.startswith(MODULE):

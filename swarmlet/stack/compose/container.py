@@ -214,7 +214,7 @@ def write_check(spot: Spot) -> dict[str, Any] | None:
     if words and not isinstance(test.value, Items):
         words = ["CMD-SHELL", *words]
     elif words and words[0] not in ("NONE", "CMD", "CMD-SHELL"):
-        test.refuse(f"begins with {words[0]!r}; begin the list with CMD, CMD-SHELL or NONE")
+        test.refuse("begin the list with CMD, CMD-SHELL or NONE")
     check: dict[str, Any] = {"Test": words, "Retries": spot.at("retries").number()}
     for key in ("interval", "timeout", "start_period", "start_interval"):
         check["".join(word.capitalize() for word in key.split("_"))] = duration(spot.at(key))

@@ -12,6 +12,9 @@ import pytest
 from swarmlet.addons.gitops import git
 from swarmlet.addons.gitops.gitsource import GitSource, read_project
 from swarmlet.addons.gitops.source import Access, SourceError
+from swarmlet.agent.validation import check_asked
+from swarmlet.api.convert.service import read_service_spec
+from swarmlet.fields.errors import SpecError
 from tests.addons.gitops.gitserver import LOGIN, TOKEN, Repository, Server
 from tests.addons.ingress.pairs import pair
 
@@ -189,34 +192,43 @@ def test_sizes_are_limited(repository, source, server, monkeypatch):
     assert server.fetches == 2
 
 
-@pytest.mark.parametrize(
-    ("setting", "said"),
-    [
-        ("volumes: ['/:/host:ro']", "mounts / of its host"),
-        ("volumes: ['root:/host']", "mounts /etc of its host"),
-        ("privileged: true", "is privileged"),
-        ("devices: [/dev/sda]", "has devices"),
-        ("cap_add: [SYS_ADMIN, NET_RAW]", "adds SYS_ADMIN,"),
-        ("pid: host", "shares a namespace"),
-        ("network_mode: host", "host's network"),
-        ("security_opt: ['seccomp=unconfined']", "seccomp"),
-    ],
-)
-def test_access_to_the_host_must_be_allowed(setting, said):
-    volumes = "volumes: {root: {driver_opts: {type: none, o: bind, device: /etc}}}"
-    text = f"{{services: {{web: {{image: a, {setting}}}}}, {volumes}}}"
-
-    def faults(**settings):
-        def read(path):
-            return text.encode() if path == "compose.yaml" else b""
-
-        return read_project("shop", read, {"Path": "compose.yaml", **settings}, {})[1]
-
-    (fault,) = faults()
-    assert (said in fault, "--allow-host-access" in fault) == (True, True)
-    assert faults(AllowHostAccess="true") == []
-
-
 def test_files_of_the_repository_cannot_be_mounted(repository, source):
     repository.commit({"compose.yaml": "services: {web: {image: a, volumes: ['../../etc:/x']}}"})
     assert "give them as `configs`" in fault_of(source({"AllowHostAccess": "true"}))
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [
+        "command: 'run \"MARK'",
+        "command: 'run ${MARK x}'",
+        "command: 'run ${-MARK}'",
+        "command: [run, {MARK: 1}]",
+        "environment: {A: !MARK x}",
+        "environment: {A: *MARK }",
+        "environment: {A: !!bool MARK}",
+        "environment: ['=MARK']",
+        "environment: {A: '{{.Task.Slot MARK}}'}",
+        "environment: {A: 'MARK{{index .Task.Slot 9}}'}",
+        "env_file: lines",
+        "env_file: [{path: lines, format: raw}]",
+        "healthcheck: {test: [run MARK]}",
+        "healthcheck: {test: 'http://:0/MARK'}",
+        "healthcheck: {test: 'http://MARK/'}",
+        "logging: {driver: syslog, options: {syslog-address: MARK}}",
+        "logging: {driver: local, options: {tag: '{{MARK'}}",
+    ],
+)
+def test_a_refusal_quotes_no_argument_and_no_value(setting):
+    """Viewers read why a commit cannot be deployed."""
+    files = {"compose.yaml": f"services: {{web: {{image: a, {setting}}}}}", "lines": "A MARK"}
+
+    def read(path):
+        return files.get(path, "").encode()
+
+    stack, faults = read_project("shop", read, {"Path": "compose.yaml"}, {})
+    if not faults:
+        with pytest.raises(SpecError) as refusal:
+            check_asked(read_service_spec(stack.services["shop_web"]))
+        faults = [str(refusal.value)]
+    assert "MARK" not in "".join(faults)
