@@ -1,4 +1,4 @@
-"""Who opens the managers' logs after a start.
+"""What opens the managers' logs after a start.
 
 Pure. With autolock only people do, with the unlock key. Without it, the logs of three or more
 managers are sealed: each opens on its own machine, and elsewhere with the recovery key, which the
@@ -15,16 +15,16 @@ import dataclasses
 from collections.abc import Callable
 
 from swarmlet.cluster.state import ClusterState, Draft
-from swarmlet.identity import format_unlock_key
+from swarmlet.identity import MistypedKey, format_unlock_key, parse_unlock_key
 from swarmlet.manager import levels
 from swarmlet.manager.clustersteps import Step
-from swarmlet.manager.errors import BadRequest, Conflicting
+from swarmlet.manager.errors import BadRequest, Conflicting, SpecError
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, Role, Table
 
 #: With fewer, a manager on a new machine might find no other to hand it the key.
 SEALED_MANAGERS_MIN = 3
-#: Who keeps the recovery key outside the swarm.
+#: The holders of the recovery key outside the swarm.
 HOLDERS = NOBODY, USER, HUB = "", "user", "hub"
 
 
@@ -66,6 +66,26 @@ def could_seal(state: ClusterState) -> bool:
         return False
     managers = sum(node.present_role is Role.MANAGER for node in state.nodes.values())
     return managers >= SEALED_MANAGERS_MIN
+
+
+def offer_recovery_key(cluster: Cluster, new_key: bytes, *, is_new: bool) -> tuple[str, str]:
+    """Return the key, or "", and its holder.
+
+    A new key is not stored: nothing may depend on it before somebody says that they keep it.
+    """
+    if not has_recovery_key(cluster):
+        return "", NOBODY
+    if cluster.recovery_key and not is_new:
+        return format_unlock_key(cluster.recovery_key), cluster.recovery_key_holder
+    return format_unlock_key(new_key), NOBODY
+
+
+def read_key(text: str) -> bytes:
+    """Raises SpecError."""
+    try:
+        return parse_unlock_key(text)
+    except MistypedKey as exc:
+        raise SpecError("Key", str(exc)) from None
 
 
 def keep_recovery_key(view: View, draft: Draft, *, key: bytes, holder: str, replace: bool) -> None:

@@ -8,6 +8,7 @@ DELETE /swarmlet/recovery-key  the hub keeps it no more
 
 from __future__ import annotations
 
+import secrets
 from functools import partial
 from typing import Any
 
@@ -22,8 +23,6 @@ from swarmlet.api.http.rights import Right
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_response
-from swarmlet.identity import MistypedKey, format_unlock_key, parse_unlock_key
-from swarmlet.identity.sealing import new_key
 from swarmlet.manager import autolock
 from swarmlet.manager.errors import SpecError, Unavailable
 from swarmlet.manager.view import View
@@ -133,15 +132,9 @@ async def unlock_key(call: Call) -> Answer:
 
 
 async def inspect_recovery_key(call: Call) -> Answer:
-    """A new key is not stored: nothing may depend on it before the caller says that it has it."""
-    cluster = _cluster(call.view)
-    if not autolock.has_recovery_key(cluster):
-        return json_response({"Key": "", "Holder": ""})
-    if cluster.recovery_key and not call.request.query.flag("new"):
-        key, holder = cluster.recovery_key, cluster.recovery_key_holder
-    else:
-        key, holder = new_key(), ""
-    return json_response({"Key": format_unlock_key(key), "Holder": holder})
+    cluster, is_new = _cluster(call.view), call.request.query.flag("new")
+    key, holder = autolock.offer_recovery_key(cluster, secrets.token_bytes(32), is_new=is_new)
+    return json_response({"Key": key, "Holder": holder})
 
 
 async def keep_recovery_key(call: Call) -> None:
@@ -151,10 +144,7 @@ async def keep_recovery_key(call: Call) -> None:
     fields.done()
     if holder not in autolock.HOLDERS:
         raise SpecError("Holder", "is user, hub or empty")
-    try:
-        key = parse_unlock_key(text)
-    except MistypedKey as exc:
-        raise SpecError("Key", str(exc)) from None
+    key = autolock.read_key(text)
     keep = partial(autolock.keep_recovery_key, key=key, holder=holder, replace=replace)
     await call.control.change(keep)
 
