@@ -17,8 +17,8 @@ from swarmlet.agent.journal import Journal
 from swarmlet.agent.replicavolumes import belongs_to
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import Kind, TaskAssignment
-from swarmlet.engine.volumes.directories import removed_directories
-from swarmlet.engine.volumes.store import Volumes
+from swarmlet.engine.volumes.directories import has_files, removed_directories
+from swarmlet.engine.volumes.store import DATA, Volumes
 from swarmlet.model import Desired, NodeId, Observation, TaskId, TaskState
 from swarmlet.model.localvolumes import MARKS_MAX, RAN_AFTER, REPLICAS_MAX, Replica, volume_marks
 from swarmlet.util.codec import BadMessage, unpack_untrusted
@@ -123,7 +123,20 @@ class Replicas:
         failed = replace(passed.replica, since=before.replica.since if before else ())
         return _Trial(trio.current_time() + RAN_AFTER, passed, replace(passed, replica=failed))
 
+    def _without_empty(self, kept: _Kept) -> _Kept:
+        """Beside a replicated volume, an image's own VOLUME is data only while it has files.
+
+        Else one that is never used, as mongo declares, would keep the replica from failing over.
+        """
+        service, volumes = kept.replica.service, self._volumes
+        anonymous = {name for name in kept.volumes if belongs_to(name, service)}
+        if not anonymous or volumes.replicated.by_name.keys().isdisjoint(kept.volumes):
+            return kept
+        written = {name for name in anonymous if has_files(volumes.folder / name / DATA)}
+        return _with_data(kept, set(kept.replica.volumes or ()) - anonymous | written)
+
     def _keep(self, kept: _Kept) -> None:
+        kept = self._without_empty(kept)
         if self._kept.get(kept.replica.key) == kept:
             return
         self._kept.pop(kept.replica.key, None)
@@ -138,6 +151,8 @@ class Replicas:
         while True:
             rung = self._bell.rung
             self._end_trials()
+            for kept in list(self._kept.values()):
+                self._keep(kept)  # a volume may have got its first file
             if self._kept:
                 await self._forget_removed()
             await self._store()

@@ -369,6 +369,9 @@ class Images:
 
     async def copy(self, view: ImageView) -> None:
         """Have an image here that no task here needs. Raises ImageError, OSError."""
+        if view.registry_auth is not None:
+            await self._have(view.name, view.digest, view.registry_auth, lambda _: None)
+            return
         nodes = (self._assignment.find(Kind.NODE, node, NodeView) for node in view.nodes)
         sources = self.sources_of([node for node in nodes if node is not None])
         async with self._fetching.take(view.digest), _keeping(sources):
@@ -381,7 +384,9 @@ class Images:
                 repository = view.name.rpartition(":")[0]
                 await self.store.hosted.put(repository, view.digest, manifest, view.media_type)
             else:
-                await self.store.fetch(Digest(view.digest), *sources, reference=view.name)
+                await self.store.fetch(
+                    Digest(view.digest), *sources, reference=view.name, unpacks=view.is_standby
+                )
 
     def has_copy(self, view: ImageView) -> bool:
         if view.is_pushed:
@@ -553,18 +558,22 @@ class Images:
 TIMEOUT = 30.0
 #: Seconds after a push in which its copy is fetched at once: it has never had one.
 FRESH_SECONDS = 300.0
+#: Seconds between two tries to read a standby's image from its registry, which may limit requests.
+REGISTRY_RETRY = 120.0
 
 
 async def keep_copies(
     images: Images, wanted: Callable[[], Iterable[ImageView]], boundary: Boundary
 ) -> None:
     """Fetch what is *wanted*, one image at a time, until cancelled."""
-    due: dict[tuple[str, bool], float] = {}
+    due: dict[tuple[str, bool, bool], float] = {}
     reasons: dict[str, str] = {}
     while True:
         now = trio.current_time()
         views = {
-            (one.digest, one.is_pushed): one for one in wanted() if one.is_copy or one.is_pushed
+            (one.digest, one.is_pushed, one.is_standby): one
+            for one in wanted()
+            if one.is_copy or one.is_pushed
         }
         due = {key: due.get(key, now + _delay(view)) for key, view in views.items()}
         first = min(due, key=due.__getitem__, default=None)
@@ -584,8 +593,10 @@ async def keep_copies(
             reasons[view.digest] = str(exc)
         except Exception as exc:
             boundary.explain(f"copy of image {view.digest}", exc)
-        due[first] = trio.current_time() + TIMEOUT
+        pause = TIMEOUT if view.registry_auth is None else REGISTRY_RETRY
+        due[first] = trio.current_time() + pause
 
 
 def _delay(view: ImageView) -> float:
-    return 0.0 if view.is_pushed and time.time() - view.pushed_at < FRESH_SECONDS else TIMEOUT
+    is_fresh = view.is_pushed and time.time() - view.pushed_at < FRESH_SECONDS
+    return 0.0 if is_fresh or view.is_standby else TIMEOUT

@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Protocol
 
 from swarmlet.cluster.assignment import Assignment, Difference, load
-from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
+from swarmlet.cluster.session import ImageView, ItemKey, Kind, TaskAssignment
 from swarmlet.files.durable import is_damage, sync_file, sync_folder
 from swarmlet.files.trees import remove_all
 from swarmlet.util.codec import pack
@@ -216,7 +216,7 @@ class Journal:
 
     def _is_for_machine(self, assignment: Assignment, key: ItemKey) -> bool:
         record = assignment.records.get(key)
-        has_login = isinstance(record, TaskAssignment) and bool(record.registry_auth)
+        has_login = isinstance(record, TaskAssignment | ImageView) and bool(record.registry_auth)
         return self._to_machine and (key.kind is Kind.SECRET or has_login)
 
     def store_assignment(self, assignment: Assignment, difference: Difference) -> None:

@@ -38,6 +38,7 @@ class NodeAccess:
     credentials: Callable[[], Credentials]
     floor: Callable[[], float]  # a time that has surely passed
     is_dead: Callable[[NodeId], bool]  # by gossip
+    has_leader: Callable[[], bool] = lambda: False
 
 
 class NodeStorage:
@@ -117,6 +118,15 @@ class NodeStorage:
             self._free_bytes = found.f_bavail * found.f_frsize
         missing = missing_requirements()
         self._unable = f"it lacks {' and '.join(missing)}" if missing else ""
+
+    def unmount_when_unused(self) -> None:
+        """The host shuts down: a volume must not wait for the tasks that do not use it."""
+        if self._controller is not None:
+            self._controller.unmount_when_unused()
+
+    async def hand_over(self) -> None:
+        if self._controller is not None:
+            await self._controller.hand_over()
 
     async def close(self) -> None:
         """The host shuts down or leaves the swarm: unmount the volumes in order."""

@@ -599,6 +599,10 @@ class ImageView:
     is_pushed: bool = False  # the node's registry is to keep a copy of the tag *name*, "shop:2"
     media_type: str = ""  # of that tag's manifest
     pushed_at: float = 0.0
+    #: Of a copy: a task may have to start here at any moment, also while the uplink is down.
+    is_standby: bool = False
+    #: If no node has it: the login for reading it from its registry. None: it is not to be read.
+    registry_auth: str | None = field(default=None, repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -20,6 +20,8 @@ from swarmlet.engine.lifecycle import Stage
 from swarmlet.engine.records import NO_CAUSE, WITH_HOST
 from swarmlet.runtime.state import ContainerState
 from swarmlet.util.waiting import leaf_of
+lazy from swarmlet.cluster.state import SCHEMA
+lazy from swarmlet.upgrade.layout import usable_level
 
 if TYPE_CHECKING:
     from swarmlet.daemon.node import Node
@@ -33,6 +35,8 @@ ORDERLY_SECONDS, LAST_GRACE = 300.0, 5.0
 SECONDS_MAX = ORDERLY_SECONDS + 3 * LAST_GRACE
 #: For replicated volumes to be flushed and unmounted after that.
 UNMOUNT_SECONDS = 60.0
+#: For other nodes to take them over, or for a writer that shuts down too to flush to this copy.
+VOLUMES_SECONDS = 45.0
 #: For a leader to find the next one. The other managers may be going off as well.
 HANDOVER_SECONDS = 3.0
 #: For systemd's answer. With GRACE of main.py it is less than the unit's TimeoutStopSec.
@@ -79,7 +83,10 @@ async def stop_standalone(engine: Engine) -> None:
 
 
 async def hand_over(node: Node) -> None:
-    """Leave the lead before the farewell, which the next leader has to hear."""
+    """Hand over the volumes, then the lead. The next leader has to hear the farewell."""
+    if usable_level(SCHEMA) == SCHEMA:  # else the leader may not know how to answer
+        with trio.move_on_after(VOLUMES_SECONDS):
+            await node.storage.hand_over()
     if (manager := node.manager) is not None and manager.term is not None:
         with trio.move_on_after(HANDOVER_SECONDS):
             await manager.stop()

@@ -173,6 +173,7 @@ async def _wait_for_signal(
             if number == signal.SIGPWR or await hostshutdown.is_systemd_stopping():
                 logger.info("host shuts down, containers are stopped")
                 seconds = hostshutdown.SECONDS_MAX + hostshutdown.UNMOUNT_SECONDS
+                seconds += hostshutdown.VOLUMES_SECONDS
                 systemd.extend(seconds + hostshutdown.HANDOVER_SECONDS + 2 * GRACE)
                 await daemon.halt()
             with trio.move_on_after(GRACE):

@@ -178,6 +178,7 @@ class MembershipController:
         await self._changing.acquire()  # for good: in another role the node would start them again
         if self.node is not None:
             self.node.agent.link.poke()
+            self.node.storage.unmount_when_unused()
             await self.node.agent.worker.halt()
 
     async def stop(self) -> None:

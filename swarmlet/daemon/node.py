@@ -242,6 +242,7 @@ class Node:
             credentials=lambda: self._credentials,
             floor=lambda: self._floor_written,
             is_dead=lambda node: node in self._dead,
+            has_leader=lambda: self.agent.link.connected,
         )
         self.storage: NodeStorage = NodeStorage(
             self.id, access, executor, lambda: self.agent.link.poke(), boundary

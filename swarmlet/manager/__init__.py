@@ -51,7 +51,8 @@ The map
                       networks, imagepins, autolock, lookup, users; history records it
     orchestration     orchestrator slots jobs updater updateorder losthosts reaper autoscaling
     scheduling        scheduler filters ranking constraints bindings stickynodes imageplatforms
-    volumes           replication volumecopies volumeoptions volumerequests; plain ones: volumemoves
+    volumes           replication failover volumecopies volumeoptions volumerequests;
+                      plain ones: volumemoves
                       volumeconversions volumeplacement
     allocation        allocator addresses ports subnets hostconflicts encryption
     dispatch          dispatcher sessions assignments assignmentitems assignmentdiffs nodetasks

@@ -58,6 +58,7 @@ from swarmlet.manager.imagecopies import (
     Readers,
     cluster_items,
     find_holders,
+    find_standby_images,
     find_tag_holders,
     has_part,
     images_of,
@@ -310,6 +311,9 @@ class Assignments:
         if copies := self._image_holders.get(node):
             name = f"copies of {node}"
             shared[name] = self._part(name, partial(self._copy_items, copies, node))
+        if images := self._standby_images.get(node):
+            name = f"standby images of {node}"
+            shared[name] = self._part(name, partial(self._standby_items, images, node))
         if tags := self._tag_holders.get(node):
             name = f"tags of {node}"
             shared[name] = self._part(name, partial(self._tag_items, tags))
@@ -393,6 +397,24 @@ class Assignments:
             source,
             lambda: (find_holders(self._state, self._images, self._holders, self._lacks), True),
         )
+
+    @cached_property
+    def _standby_images(self) -> Mapping[NodeId, Mapping[str, ImageView]]:
+        state, holders, lacks = self._state, self._holders, self._lacks
+        tables = map(state.tables.get, (Table.SERVICE, Table.VOLUME, Table.NODE))
+        return self._made.find(
+            "standbys",
+            (holders, lacks, *tables),
+            lambda: (find_standby_images(state, holders, lacks), True),
+        )
+
+    def _standby_items(self, images: Mapping[str, ImageView], node: NodeId) -> Items:
+        return {
+            ItemKey(Kind.IMAGE, f"standby copy of {digest}"): pack(
+                replace(view, nodes=self._sources_of(digest, node))
+            )
+            for digest, view in images.items()
+        }
 
     @cached_property
     def _tag_holders(self) -> Mapping[NodeId, list[ImageView]]:

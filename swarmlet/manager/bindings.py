@@ -476,7 +476,7 @@ def record(view: View, attempt: Attempt, task_index: TaskIndex | None = None) ->
         tasks = task_index.tasks_of(service.id).slots.get(slot, {}).values() if service else ()
         reported = copies.get((name, slot), [])
         row = stored and _after_reports(view, stored, dict(reported), tasks)
-        if service is not None and service.spec.offline is OfflinePolicy.MOVE:
+        if service is not None and _is_free(view, service, row):
             row = None
         elif service is not None and not (row and row.node and row.move_id):
             row = _with_new_copy(view, service, row, reported, tasks) or row
@@ -485,6 +485,16 @@ def record(view: View, attempt: Attempt, task_index: TaskIndex | None = None) ->
         elif row is not None and row != stored:
             decisions.append(Store(replace(row, updated_at=view.now)))
     return decisions
+
+
+def _is_free(view: View, service: Service, row: Binding | None) -> bool:
+    """Whether the replica may move, or its node has found all but its replicated volumes empty."""
+    if service.spec.offline is OfflinePolicy.MOVE:
+        return True
+    if row is None or not service.replicated or row.move_id or row.abandoned or row.cancelled:
+        return False
+    own = (one for one in view.replicas.get(row.node, ()) if one.key == (row.service, row.slot))
+    return row.has_anonymous and any(one.volumes == () for one in own)
 
 
 def _with_new_copy(

@@ -3,6 +3,9 @@
 Pure. An image that a service needs, or needed before its last update, is on as many nodes as the
 cluster's settings say. Mostly its tasks see to that; a node that is asked for a copy has none of
 them, and may be any that can run it. So is every tag of the swarm's registry, on nodes of any kind.
+
+A task that starts later must not need the uplink. So a standby gets the images ahead: each node
+with a copy of the service's replicated volume, or one node for a service that has no task now.
 """
 
 from __future__ import annotations
@@ -18,12 +21,26 @@ from typing import TypeAlias
 
 from swarmlet.cluster.session import ClusterView, ImageView, ItemKey, Kind
 from swarmlet.cluster.state import ClusterState
+from swarmlet.docker.logins import login_for
+from swarmlet.manager.constraints import first_unmet
 from swarmlet.manager.filters import VersionId
 from swarmlet.manager.levels import RELEASE_1_0
 from swarmlet.manager.stacks import kept_images
 from swarmlet.manager.view import View
-from swarmlet.model import Availability, Desired, NodeId, NodeState, Table, Task
+from swarmlet.model import (
+    Availability,
+    Desired,
+    Node,
+    NodeId,
+    NodeState,
+    Replicated,
+    Role,
+    Service,
+    Table,
+    Task,
+)
 from swarmlet.model.identifiers import digest_in
+from swarmlet.model.replicatedvolumes import is_name_of
 from swarmlet.util.codec import pack
 
 #: The lot is drawn among so many. A ring's gaps differ: the very next would get uneven shares.
@@ -80,6 +97,67 @@ def find_holders(
     return found
 
 
+def find_standby_images(
+    state: ClusterState, holders: Mapping[str, frozenset[NodeId]], lacks: Lacks
+) -> dict[NodeId, dict[str, ImageView]]:
+    """Say which images each standby lacks, by their digests. The views name no sources yet."""
+    found: dict[NodeId, dict[str, ImageView]] = {}
+    read: set[tuple[str, str]] = set()  # so that the uplink carries each image once
+    for service in state.services.values():
+        is_idle = service.spec.schedule is not None or service.spec.mode == Replicated(0)
+        if not (is_idle or service.replicated):
+            continue
+        standbys = _nodes_of_copies(state, service)
+        for container in service.spec.task.containers:
+            name, _, digest = container.image.partition("@")
+            having = holders.get(digest, frozenset())
+            for node in standbys or _first_allowed(state, service) if digest else ():
+                kind = node.facts.architecture
+                sources = {id_ for id_ in having if has_part(lacks, id_, digest, kind)}
+                if node.id in sources or (sources and not standbys):
+                    continue  # find_holders() sees to further copies
+                login = None
+                # The task of a service that is not idle is reading it now.
+                may_read = (is_idle or having) and container.pull_policy != "never"
+                if may_read and not sources and (digest, kind) not in read:
+                    read.add((digest, kind))
+                    own = service.spec.task.container.image
+                    login = login_for(container.image, service.registry_auth, own)
+                if sources or login is not None:
+                    found.setdefault(node.id, {})[digest] = ImageView(
+                        digest=digest, name=name, is_copy=True, is_standby=True, registry_auth=login
+                    )
+    return found
+
+
+def _nodes_of_copies(state: ClusterState, service: Service) -> list[Node]:
+    ids = {
+        node
+        for source in service.replicated
+        for volume in state.volumes.values()
+        if is_name_of(source, service, volume.name)
+        for node in volume.nodes
+    }
+    nodes = (state.nodes[id_] for id_ in sorted(ids & state.nodes.keys()))
+    return [node for node in nodes if node.state is NodeState.READY]
+
+
+def _first_allowed(state: ClusterState, service: Service) -> list[Node]:
+    """A node that could run *service*, if any. A manager has reached the registry before."""
+    allowed = (
+        node
+        for node in state.nodes.values()
+        if node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
+        if not first_unmet(service.spec.task.placement, node)
+    )
+    first = min(
+        allowed,
+        key=lambda node: (node.role is not Role.MANAGER, _position(service.id + node.id)),
+        default=None,
+    )
+    return [first] if first is not None else []
+
+
 def find_tag_holders(
     state: ClusterState, holders: Mapping[str, frozenset[NodeId]], pushed: Pushed
 ) -> dict[NodeId, list[ImageView]]:
@@ -93,9 +171,7 @@ def find_tag_holders(
     ring = sorted(
         (_position(node.id), node.id)
         for node in (state.nodes.values() if tags else ())
-        if node.state is NodeState.READY
-        and node.may_hold_data
-        and node.facts.schema >= RELEASE_1_0
+        if node.state is NodeState.READY and node.may_hold_data and node.facts.schema >= RELEASE_1_0
     )
     able = {id_ for _, id_ in ring}
     drained = {id_ for id_ in able if state.nodes[id_].spec.availability is Availability.DRAIN}

@@ -324,6 +324,8 @@ class Observations:
             wrong_clocks=wrong_clocks or {},
             after_boot=after_boot,
             runs_on=self.runs_on,
+            holders=self.holders,
+            lacks=self.lacks,
         )
 
     def _change(self) -> None:

@@ -8,6 +8,10 @@ one change at a time (volumecopies.py):
     the node has no copy in sync    a copy is built there, while the tasks go on
     the writer has failed           an in-sync copy is promoted, which fences the old writer
     the writer works                its tasks stop, it releases the volume, and the node takes over
+    the writer's host shuts down    the same, once it has stopped its tasks and unmounted by itself
+
+A host that shuts down waits until the record names it as `leaving`: as a writer until it has handed
+over, and as a replica while a writer that shuts down too still has to flush.
 """
 
 from __future__ import annotations
@@ -21,6 +25,7 @@ from swarmlet.manager import levels, volumecopies
 from swarmlet.manager.bindings import WAITS, Bindings
 from swarmlet.manager.constraints import first_unmet
 from swarmlet.manager.decisions import Attempt, Decisions, Forget, SetDesired, Steps, Store, paced
+from swarmlet.manager.failover import why_no_takeover
 from swarmlet.manager.filters import Load, read_version, why_away, why_full, why_unfit
 from swarmlet.manager.hostconflicts import shuts_down
 from swarmlet.manager.taskindex import TaskIndex, index_of
@@ -261,7 +266,8 @@ class _Planner:
             # An accepted proposal is stored even if it changes nothing: that settles it.
             is_known = not self._storage.is_in_doubt(volume)
             asked = volumecopies.with_proposal(self._storage, volume) if is_known else None
-            after[volume.name] = next_ = asked or self._step(group, volume, target)
+            next_ = asked or self._step(group, volume, target)
+            after[volume.name] = next_ = self._with_hosts(group, next_, target)
             group.placed.update(next_.nodes)
             if asked or next_ != volume or volume.id not in view.state.volumes:
                 decisions.append(Store(volumecopies.changed(volume, next_, view.now)))
@@ -291,8 +297,11 @@ class _Planner:
                 volume = replace(volume, moving_to=NO_NODE)
         if storage.has_failed(volume, volume.writer):
             # A node that is down may be rebooting, and a pinned task waits for it however long.
+            # Standalone containers wait for some minutes. An idle volume waits for nobody.
             is_down = volume.writer in view.state.nodes and not view.is_up(volume.writer)
-            is_due = storage.is_lost(volume, volume.writer) and not (is_down and group.tasks)
+            is_idle = levels.has(view.state, levels.RELEASE_1_1) and not volume.has_containers
+            is_due = is_idle or storage.is_lost(volume, volume.writer)
+            is_due &= not (is_down and group.tasks)
             is_needed = target not in (NO_NODE, volume.writer)
             return volumecopies.promoted(storage, volume, target) if is_needed or is_due else volume
         volume = volumecopies.without_failed(storage, volumecopies.without_deleted(storage, volume))
@@ -306,6 +315,59 @@ class _Planner:
         return volumecopies.with_enough_copies(
             storage, volume, target, is_allowed, self._candidates(group)
         )
+
+    def _with_hosts(
+        self, group: Group, volume: ReplicatedVolume, target: NodeId
+    ) -> ReplicatedVolume:
+        """The record with what a later leader must know of hosts that are then off."""
+        storage, view = self._storage, self._view
+        if len(volume.nodes) < 2 or not levels.has(view.state, levels.RELEASE_1_1):
+            return replace(volume, leaving=()) if volume.leaving else volume
+        report = storage.report(volume, volume.writer)
+        is_heard = report is not None and storage.is_connected(volume.writer)
+        is_flushing = is_heard and shuts_down(view, volume.writer) and self._is_mounted(volume)
+        is_handing_over = bool(volume.next_writer) or target not in (NO_NODE, volume.writer)
+
+        def may_leave(node: NodeId) -> bool:
+            if not storage.is_connected(node) or node not in view.hosts:
+                return node in volume.leaving
+            if not shuts_down(view, node) or is_flushing:
+                return False
+            return not is_handing_over if node == volume.writer else self._has_stopped(group, node)
+
+        volume = replace(volume, leaving=tuple(filter(may_leave, volume.nodes)))
+        if report is not None and is_heard and report.is_mounted:
+            volume = replace(volume, has_containers=report.has_containers)
+        return volume
+
+    def _is_mounted(self, volume: ReplicatedVolume) -> bool:
+        report = self._storage.report(volume, volume.writer)
+        return report is None or report.is_mounted
+
+    def _has_stopped(self, group: Group, node: NodeId) -> bool:
+        """Whether *node* has reported the end of the tasks whose successors wait for that."""
+        slots = (self._task_index.tasks_of(t.service).slots[slot_key(t)] for t in group.tasks)
+        return all(one.node != node or one.outcome for slot in slots for one in slot.values())
+
+    def _successor(self, group: Group, writer: NodeId) -> NodeId:
+        """The node that takes the volumes from a *writer* whose host shuts down; "" if none can.
+
+        Hosts that are switched off together are known as such by the time that it has unmounted.
+        """
+        view, volumes = self._view, group.volumes
+        has_release = view.state.nodes[writer].facts.schema >= levels.RELEASE_1_1
+        if not has_release or not levels.has(view.state, levels.RELEASE_1_1):
+            return NO_NODE
+        own = (volume for volume in volumes if volume.writer == writer)
+        if any(self._is_mounted(one) or (one.has_containers and not group.tasks) for one in own):
+            return NO_NODE
+        able = (
+            node
+            for node in volumes[0].in_sync
+            if node in view.state.nodes and self._storage.is_connected(node)
+            if not why_no_takeover(self._storage, volumes, group.tasks, node)
+        )
+        return min(able, key=partial(self._cost, group), default=NO_NODE)
 
     def _is_allowed(self, group: Group, node: NodeId) -> bool:
         services = map(self._view.state.services.__getitem__, {t.service for t in group.tasks})
@@ -326,13 +388,16 @@ class _Planner:
         can_serve = partial(self._can_serve, group)
         if bound := {node for task in (*waiting, *staying) if (node := self._bound_to(task))}:
             return min(filter(can_serve, bound), key=partial(self._cost, group), default=NO_NODE)
+        writers = {volume.writer for volume in group.volumes}
+        for node in sorted(writers):
+            if storage.is_connected(node) and shuts_down(view, node):
+                return self._successor(group, node)
         for volume in group.volumes:
             to = volume.moving_to
             if to and can_serve(to) and not storage.is_drained(to):
                 return to
         if running := list(filter(can_serve, {task.node for task in staying})):
             return min(running, key=partial(self._cost, group))
-        writers = {volume.writer for volume in group.volumes}
         if any(view.is_up(node) and _is_leaving(storage, node) for node in writers):
             return NO_NODE  # its daemon restarts, or it will soon be known to be down
         if waiting:
@@ -380,6 +445,8 @@ class _Planner:
         storage = self._storage
         if not self._view.is_up(node) or any(storage.error(v, node) for v in group.volumes):
             return False
+        if any(storage.is_name_taken(volume, node) for volume in group.volumes):
+            return False
         lacking = [volume for volume in group.volumes if node not in volume.nodes]
         has_room = not lacking or sum(v.size for v in lacking) <= storage.free_bytes(node)
         return has_room and not any(storage.why_no_copy(volume, node) for volume in lacking)
@@ -389,6 +456,9 @@ class _Planner:
         return (
             sum(volume.size for volume in volumes if node not in volume.in_sync),
             sum(node not in volume.nodes for volume in volumes),
+            node in volumes[0].in_sync
+            and node != volumes[0].writer
+            and bool(why_no_takeover(self._storage, volumes, group.tasks, node)),
             sum(node != (volume.next_writer or volume.writer) for volume in volumes),
             load.tasks if load else 0,
             self._storage.preference(node),

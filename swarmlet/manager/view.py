@@ -80,6 +80,10 @@ class View:
     runs_on: Mapping[str, frozenset[str]] | None = None
     #: without a leader, the nodes whose tasks go on though their daemons may be away; else None
     serving: frozenset[NodeId] | None = None
+    #: by digest, the nodes that hold an image whole; None without a leader
+    holders: Mapping[str, frozenset[NodeId]] | None = None
+    #: by node and digest, the architectures whose parts of such an image the node does not have
+    lacks: Mapping[NodeId, Mapping[str, tuple[str, ...]]] = frozendict()
 
     def for_node(self, node: NodeId) -> View:
         """What *node* may know as a worker: the services that it has tasks of, ended ones too, and

@@ -75,6 +75,10 @@ class Storage:
         report = self.report(volume, node)
         return report.error if report else ""
 
+    def is_name_taken(self, volume: ReplicatedVolume, node: NodeId) -> bool:
+        report = self.report(volume, node)
+        return report is not None and report.is_name_taken
+
     def is_usable(self, volume: ReplicatedVolume, node: NodeId) -> bool:
         """Whether *node* is there, and says that it has a copy that works."""
         report = self.report(volume, node)
@@ -216,7 +220,8 @@ def promoted(storage: Storage, volume: ReplicatedVolume, preferred: NodeId) -> R
     able = [node for node in volume.in_sync if storage.is_usable(volume, node)]
     if volume.manual_failover or not able:
         return volume
-    writer = min(able, key=lambda node: (node != preferred, storage.is_drained(node)))
+    able.sort(key=lambda node: (storage.is_name_taken(volume, node), storage.is_drained(node)))
+    writer = preferred if preferred in able else able[0]
     return replace(with_writer(volume, writer), fenced=volume.writer)
 
 

@@ -710,6 +710,10 @@ class ReplicatedVolume:
     displaced: tuple[NodeId, ...] = ()
     #: An inconsistent copy was promoted in this epoch, so its file system is checked in full.
     inconsistent_epoch: int = 0
+    #: The hosts of these nodes shut down, and the volume needs them no longer for that.
+    leaving: tuple[NodeId, ...] = ()
+    #: Standalone containers on the writer mount it. They cannot follow it to another node.
+    has_containers: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

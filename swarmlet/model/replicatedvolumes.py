@@ -148,6 +148,10 @@ class CopyReport:
     damaged_blocks: int = 0  # that cannot be read now
     repaired_blocks: int = 0  # that were found damaged lately, and are sound again
     file_system: FileSystemReport | None = None  # by the writer, while it is mounted
+    is_mounted: bool = False
+    has_containers: bool = False  # standalone ones that name it, whether they run or not
+    #: By every node: it cannot mount the volume, because it has a plain one of the same name.
+    is_name_taken: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -43,6 +43,8 @@ class Swarm(Site):
         self.written = {}  # the writes that were acknowledged, by the volume's id
         self.free, self.errors, self.mute = {}, {}, set()
         self.half_built = set()  # nodes
+        self.unmounted, self.with_plain_volume = set(), set()  # nodes
+        self.has_containers = False  # the writer has standalone ones
         self.is_slow = False  # no copy catches up
         super().__init__(nodes)
         self.tick()
@@ -67,8 +69,11 @@ class Swarm(Site):
             volume=volume.id, epoch=self.epochs[key], error=self.errors.get(node, "")
         )
         report = replace(report, is_whole=node not in self.half_built)
+        report = replace(report, is_name_taken=node in self.with_plain_volume)
         if node != volume.writer or report.error or report.epoch > volume.epoch:
             return report
+        is_mounted = node not in self.unmounted
+        report = replace(report, is_mounted=is_mounted, has_containers=self.has_containers)
         return replace(report, proposal=self._write(node, volume))
 
     def _write(self, node, volume):

@@ -6,6 +6,7 @@ import logging
 import os
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -19,6 +20,7 @@ from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import Kind, NodeView
 from swarmlet.engine.errors import Conflict
 from swarmlet.engine.executor import Executor
+from swarmlet.engine.taskids import TASK_ID
 from swarmlet.engine.volumes.disks import FLUSH_SECONDS, Disk, disks_in, remove_all_disks
 from swarmlet.engine.volumes.mounts import all_in_use
 from swarmlet.engine.volumes.replicated import FOLDER
@@ -37,8 +39,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: Seconds until files that could not be removed are looked at again.
-TIDY_AGAIN = 30.0
+#: Seconds until files that could not be removed, or are in the way, are looked at again.
+TIDY_AGAIN = 10.0
+#: At a shutdown: the seconds in which hosts that are switched off together have all said so, and
+#: those for which a node waits for a leader, and for the writer to go on without it.
+TOGETHER_SECONDS, LEADER_SECONDS, DROP_SECONDS = 1.0, 3.0, 2.0
 
 
 class StorageController:
@@ -67,6 +72,9 @@ class StorageController:
         self._deleting: set[str] = set()
         self._logged: dict[str, object] = {}
         self._is_closing = False
+        self._closing_since = 0.0
+        self._closed: set[str] = set()  # copies that take no further part before the next boot
+        self._names_taken: set[str] = set()  # the ids of volumes whose names plain volumes have
 
     async def run(self) -> None:
         """A cancellation leaves the process and all mounts as they are, for the next daemon."""
@@ -125,8 +133,10 @@ class StorageController:
         nursery.start_soon(run)
 
     def _desired(self) -> Desired | None:
-        if not (held := self._held()):
+        if not (held := [record for record in self._held() if record.id not in self._closed]):
             return None
+        # Such a replica closes its copy in a moment, and no flush need wait for it then.
+        leaving = {node for one in held if one.writer not in one.leaving for node in one.leaving}
         self._on_disk.update(record.id for record in held)
         others = sorted({node for record in held for node in record.nodes} - {self._node})
         views = (self._assignment().find(Kind.NODE, node, NodeView) for node in others)
@@ -146,7 +156,7 @@ class StorageController:
                     node=view.id,
                     host=view.address,
                     port=storage_port(view.port),
-                    is_down=self._access.is_dead(view.id),
+                    is_down=view.id in leaving or self._access.is_dead(view.id),
                 )
                 for view in views
                 if view is not None
@@ -175,7 +185,17 @@ class StorageController:
         facts = self._writers[id_].facts if id_ in self._writers else MountFacts()
         if record is None or status is None:
             return CopyReport(volume=id_, error=self._client.error, in_use=facts.in_use)
-        return report_copy(self._node, record, status, facts)
+        keepers = self._volumes.keepers(record.name) if not facts.is_unmounted else ()
+        return replace(
+            report_copy(self._node, record, status, facts),
+            is_mounted=id_ in self._writers and not facts.is_unmounted,
+            has_containers=any(map(self._is_standalone, keepers)),
+            is_name_taken=id_ in self._names_taken,
+        )
+
+    def _is_standalone(self, container: str) -> bool:
+        state = self._executor.supervisor.state_of(container)
+        return state is None or TASK_ID not in state.spec.annotations
 
     async def _report_users(self) -> None:
         async with self._executor.supervisor.subscribe() as changes:
@@ -198,14 +218,21 @@ class StorageController:
 
     async def _tidy(self) -> bool:
         """Return False if something has to wait."""
+        taken = set()
         for held in self._held():
-            with suppress(BadVolume, OSError):  # whoever mounts it is told
+            try:
                 await trio.to_thread.run_sync(self._volumes.reserve, held)
+            except BadVolume, OSError:  # whoever mounts it is told
+                if (await trio.to_thread.run_sync(self._volumes.look_up, held.name))[1]:
+                    taken.add(held.id)
+        if taken != self._names_taken:
+            self._names_taken = taken
+            self._report()
         if self._assignment().remembered or self._assignment().hold:
-            return True
+            return not taken
         # Their names could not be released, and the records go when the copies are deleted.
         mounted = {id_ for id_, writer in self._writers.items() if writer.is_mounted}
-        is_done = True
+        is_done = not taken
         for name, id_ in (await trio.to_thread.run_sync(self._volumes.reserved)).items():
             record = self._table.by_id.get(id_)
             if record is not None and (record not in self._held() or record.name != name):
@@ -247,11 +274,41 @@ class StorageController:
 
     # The end.
 
+    def unmount_when_unused(self) -> None:
+        if not self._is_closing:
+            self._is_closing, self._closing_since = True, trio.current_time()
+            for writer in self._writers.values():
+                writer.close()
+
+    async def hand_over(self) -> None:
+        """After close(), at a shutdown: stay while the volumes need this node (replication.py)."""
+
+        def is_needed() -> bool:
+            shared = (one for one in self._held() if len(one.nodes) > 1)
+            return any(self._node not in one.leaving for one in shared)
+
+        if all(len(one.nodes) == 1 for one in self._held()):
+            return
+        await trio.sleep_until(self._closing_since + TOGETHER_SECONDS)
+        led_at = trio.current_time()
+        while is_needed():
+            if self._access.has_leader():
+                led_at = trio.current_time()
+            elif trio.current_time() > led_at + LEADER_SECONDS:
+                return
+            with trio.move_on_after(LEADER_SECONDS / 4):
+                await self._changed.wait()
+        # A writer that goes on would wait some seconds for a copy that only falls silent.
+        self._closed = {one.id for one in self._held() if one.writer not in one.leaving}
+        self._closed -= {one.id for one in self._held() if one.writer == self._node}
+        self._changed.ring()
+        with trio.move_on_after(DROP_SECONDS):
+            while any(one.id in self._closed and self._node in one.in_sync for one in self._held()):
+                await self._changed.wait()
+
     async def close(self) -> None:
         """Stop the containers of all volumes and unmount them, while the other copies answer."""
-        self._is_closing = True
-        for writer in self._writers.values():
-            writer.close()
+        self.unmount_when_unused()
         await _stop_containers(
             self._executor, [id_ for one in self._writers.values() for id_ in one.containers()]
         )

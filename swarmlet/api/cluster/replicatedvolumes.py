@@ -31,8 +31,10 @@ from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.manager import volumecopies, volumeoptions, volumerequests
+from swarmlet.manager.bindings import Bindings, bound_replicas
 from swarmlet.manager.changes import new_id
-from swarmlet.manager.replication import by_name, why_not_allowed
+from swarmlet.manager.failover import next_task, why_no_takeover
+from swarmlet.manager.replication import Mounts, by_name, why_not_allowed
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.manager.volumecopies import NO_NODE, Storage
 from swarmlet.model import NodeId, ReplicatedVolume, Service, Table
@@ -88,11 +90,42 @@ def _health(storage: Storage, volume: ReplicatedVolume, services: list[Service])
     if to := volume.moving_to or volume.next_writer:
         notes.insert(0, f"moving to {storage.name(to)}")
     if len(whole) >= volume.copies:
-        return "healthy", "; ".join(notes)
+        reason = _why_no_failover(storage, volume, services, whole)
+        return "degraded" if reason else "healthy", "; ".join(filter(None, [reason, *notes]))
     if len(volume.nodes) < volume.copies:
         why = volumecopies.refusals(storage, volume, partial(why_not_allowed, view, services))
         notes.append(f"no place for another ({why})")
     return "degraded", "; ".join([f"{len(whole)} of {volume.copies} copies", *notes])
+
+
+def _why_no_failover(
+    storage: Storage, volume: ReplicatedVolume, services: list[Service], whole: list[NodeId]
+) -> str:
+    """Say why the tasks would not start on another of the nodes with a *whole* copy now."""
+    view = storage.view
+    if volume.copies < 2 or volume.manual_failover:
+        return ""
+    tasks = list(filter(is_wanted, volumerequests.tasks_of(view, volume.name)))
+    mounts, bindings, names = Mounts(view), Bindings(view), {volume.name}
+    for service in services:
+        own = [task for task in tasks if task.service == service.id]
+        for row, _ in bound_replicas(view, bindings, service, own):
+            plain = ", ".join((*row.volumes, *row.directories))
+            return f"it cannot fail over: {row.id} is bound to node {row.hostname} by {plain}"
+        tasks += [] if own else [next_task(service)]
+        names.update(*(mounts.names_of(service, task) for task in own or tasks[-1:]))
+    volumes = [one for name in sorted(names) if (one := mounts.volumes.get(name)) and one.writer]
+    others = (node for node in whole if node != volume.writer)
+    reasons = {storage.name(one): why_no_takeover(storage, volumes, tasks, one) for one in others}
+    if not all(reasons.values()):
+        return ""
+    return "it cannot fail over to " + " or ".join(f"{at} ({why})" for at, why in reasons.items())
+
+
+def lacks_copies(storage: Storage, volume: ReplicatedVolume) -> bool:
+    """Whether it works, but with fewer copies in sync than are wanted."""
+    whole = sum(not storage.has_failed(volume, node) for node in volume.in_sync)
+    return whole < volume.copies and not volumecopies.why_unavailable(storage, volume)
 
 
 def describe_all(view: View) -> list[dict[str, Any]]:

@@ -14,7 +14,7 @@ from typing import Any
 import trio
 
 from swarmlet.api.backend import Control, LocalNode
-from swarmlet.api.cluster.replicatedvolumes import describe_all
+from swarmlet.api.cluster.replicatedvolumes import lacks_copies
 from swarmlet.api.convert.node import node_name, node_state, write_manager
 from swarmlet.api.host.installation import PATH
 from swarmlet.api.http.forwarding import upload
@@ -26,8 +26,10 @@ from swarmlet.http.exchange import ApiError, Body, as_json
 from swarmlet.http.upstream import Broken, Upstream, fetch
 from swarmlet.manager import upgrades
 from swarmlet.manager.errors import ControlError, Unavailable
+from swarmlet.manager.replication import by_name
 from swarmlet.manager.upgrades import UPGRADE_ID, Copy, Host, Report, Step
 from swarmlet.manager.view import View
+from swarmlet.manager.volumecopies import Storage
 from swarmlet.model import Node, Role, RolloutPhase, Table, Upgrade
 from swarmlet.model.fleet import UPGRADE
 from swarmlet.util.waiting import for_each
@@ -113,7 +115,8 @@ async def _store(control: Control, upgrade: Upgrade) -> None:
 
 def next_step(upgrade: Upgrade, hosts: list[Host], view: View) -> Step:
     """A restart interrupts a node's copies of volumes, which should catch up before the next."""
-    behind = [one["Name"] for one in describe_all(view) if one["Status"]["Health"] == "degraded"]
+    storage = Storage(view)
+    behind = sorted(name for name, one in by_name(view.state).items() if lacks_copies(storage, one))
     unsettled = f"volume {behind[0]} is degraded" if behind else ""
     return upgrades.next_step(upgrade, hosts, view.now, unsettled, is_held=is_rollout_halted(view))
 
