@@ -152,6 +152,13 @@ sshfs_programs() {
     unpack sshfs usr/bin/sshfs "$PWD/build/sshfs/sshfs" || say "no sshfs to be had: its test is skipped"
 }
 
+# nginx_program: a server whose reading of paths the ingress's guards are tested against, into build/nginx.
+nginx_program() {
+  [ ! -x build/nginx/nginx ] || return 0
+  mkdir -p build/nginx
+  unpack nginx usr/sbin/nginx "$PWD/build/nginx/nginx" || say "no nginx to be had: its test is skipped"
+}
+
 # sudo_program: sudo with its plugins, into build/sudo. Installed, it would be setuid root on this machine.
 sudo_program() {
   [ ! -d build/sudo ] || return 0
