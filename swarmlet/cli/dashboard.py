@@ -4,7 +4,17 @@ from __future__ import annotations
 
 from swarmlet.cli.app import App, Failure, complain, emit
 from swarmlet.cli.declare import Choice, command, option, pass_app
-from swarmlet.cli.proxies import settings_of, troubles_of, wait_for_nodes
+from swarmlet.cli.proxies import (
+    domain_option,
+    explain_root,
+    finish_option,
+    overlap_option,
+    print_root,
+    rotate_option,
+    settings_of,
+    troubles_of,
+    wait_for_nodes,
+)
 lazy from swarmlet.model.proxies import parse_listen
 lazy from swarmlet.streams.addresses import format_address
 
@@ -25,6 +35,7 @@ PATH = f"/swarmlet/proxies/{NAME}"
     metavar="HOST",
     help="A further host name or address for its certificate.",
 )
+@domain_option
 @option(
     "--certificate",
     default="",
@@ -32,7 +43,9 @@ PATH = f"/swarmlet/proxies/{NAME}"
     help="A secret with your own certificate chain and its key, PEM.",
 )
 @pass_app
-def enable(app: App, listen: str, hosts: tuple[str, ...], certificate: str) -> None:
+def enable(
+    app: App, listen: str, hosts: tuple[str, ...], domains: tuple[str, ...], certificate: str
+) -> None:
     """Run the dashboard on the managers, and print its address.
 
     If the swarm has no admin yet, it also prints a one-time link that creates one. Run it again,
@@ -42,10 +55,13 @@ def enable(app: App, listen: str, hosts: tuple[str, ...], certificate: str) -> N
     swarmlet dashboard enable --name swarm.example.com --listen :8443
     """
     document = {"Listen": listen, "Hosts": list(hosts), "Certificate": certificate}
+    document |= {"Domains": list(domains)} if domains else {}
     settings_of(NAME, document)
     app.client.post(PATH, document)
     found = wait_for_nodes(app, PATH, lambda found: "Fingerprint" in found)
     address = _show(app, found, "it stays enabled, and keeps trying; --listen chooses another port")
+    if not certificate:
+        explain_root(app, NAME)
     if not any(user["Role"] == "admin" for user in app.client.get("/swarmlet/users")):
         emit("\nOpen this link to create the first admin. It works once, and expires in 24 hours:")
         emit(_invitation(app, address, "admin"))
@@ -84,15 +100,18 @@ def invite(app: App, role: str) -> None:
 
 
 @command()
+@rotate_option
+@overlap_option
+@finish_option
 @pass_app
-def ca(app: App) -> None:
-    """Print the root of the swarm's CA for web sites, for browsers to trust.
+def ca(app: App, rotate: bool, overlap: int | None, finish: bool) -> None:
+    """Print the root of the swarm's CA for web sites, for browsers to trust, or replace it.
 
     swarmlet dashboard ca > site-root.crt
     """
     if _enabled(app)["Settings"]["Certificate"]:
         raise Failure("the dashboard has a certificate of your own, which the swarm has not signed")
-    print(app.client.get("/swarmlet/ingress/ca")["Certificate"], end="")
+    print_root(app, NAME, rotate=rotate, overlap=overlap, finish=finish)
 
 
 def _enabled(app: App) -> Any:
@@ -120,7 +139,10 @@ def _address(app: App, found: Any) -> str:
     """Prefer a name that the user gave, then a floating IP, then a manager that serves."""
     settings = found["Settings"]
     bound, port = parse_listen(settings["Listen"], "--listen")
-    names = found.get("Hosts", ()) if settings["Certificate"] else settings["Hosts"]
+    certified = found.get("Hosts", settings["Hosts"])
+    names = (
+        certified if settings["Certificate"] else [n for n in settings["Hosts"] if n in certified]
+    )
     hosts = [name for name in names if not name.startswith("*")]
     hosts += [bound] if bound not in ("", "0.0.0.0", "::") else []
     hosts += (one["Address"] for one in app.client.get("/swarmlet/floating-ips") if one["Holder"])

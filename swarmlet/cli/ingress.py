@@ -10,9 +10,17 @@ from swarmlet.cli.common import format_option
 from swarmlet.cli.declare import command, option, pass_app
 from swarmlet.cli.output import show
 from swarmlet.cli.proxies import (
+    CA_PATH,
     access_log_option,
+    domain_option,
     enable_proxy,
+    explain_root,
+    finish_option,
+    names_left_out,
     node_label_option,
+    overlap_option,
+    print_root,
+    rotate_option,
     settings_of,
     troubles_of,
     trusted_option,
@@ -61,6 +69,7 @@ COLUMNS = (
     is_flag=True,
     help="Sign certificates with the swarm's own CA; with --acme, where that gives none.",
 )
+@domain_option
 @trusted_option
 @access_log_option
 @pass_app
@@ -73,6 +82,7 @@ def enable(
     acme_directory: str,
     acme_ca: str,
     swarm_ca: bool,
+    domains: tuple[str, ...],
     proxies: tuple[str, ...],
     access_log: bool,
 ) -> None:
@@ -95,7 +105,7 @@ def enable(
         "ACMEDirectory": acme_directory,
         "ACMERoots": _read_roots(acme_ca) if acme_ca else "",
         "SwarmCA": swarm_ca,
-    }
+    } | ({"Domains": list(domains)} if domains else {})
     settings_of(NAME, document)
     before = app.client.get(f"/swarmlet/proxies/{NAME}").get("Settings") or {}
     enable_proxy(app, NAME, TITLE, document)
@@ -106,6 +116,7 @@ def enable(
         emit("certificates are ordered for the routes' hosts; `swarmlet ingress ls` shows them")
     if swarm_ca:
         emit("clients must trust the root that `swarmlet ingress ca` prints")
+        explain_root(app, NAME)
 
 
 def _read_roots(path: str) -> str:
@@ -119,13 +130,17 @@ def _read_roots(path: str) -> str:
 
 
 @command()
+@rotate_option
+@overlap_option
+@finish_option
 @pass_app
-def ca(app: App) -> None:
-    """Print the root of the swarm's CA for web sites, for clients to trust.
+def ca(app: App, rotate: bool, overlap: int | None, finish: bool) -> None:
+    """Print the root of the swarm's CA for web sites, for clients to trust, or replace it.
 
     swarmlet ingress ca > site-root.crt
+    swarmlet ingress ca --rotate > site-root.crt
     """
-    print(app.client.get("/swarmlet/ingress/ca")["Certificate"], end="")
+    print_root(app, NAME, rotate=rotate, overlap=overlap, finish=finish)
 
 
 @command(help="Stop the ingress on all nodes. The routes stay.\n\nswarmlet ingress disable")
@@ -144,6 +159,9 @@ def ls(app: App, format_: str) -> None:
     with suppress(Refused):  # on a worker, or without a leader
         state = app.client.get(f"/swarmlet/proxies/{NAME}")
     orders = {order["Host"]: order for order in state.get("Certificates") or ()}
+    if (state.get("Settings") or {}).get("SwarmCA"):
+        with suppress(Refused):  # the root is not made yet
+            troubles += names_left_out(app.client.get(CA_PATH), NAME)
     secrets, rows = {secret.name: secret.data for secret in table.secrets}, []
     for service in table.services:
         routes, fault = routes_of(service.name, service.routes)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import time
 
-from swarmlet.cli.app import App, Failure, Misuse, complain, emit
-from swarmlet.cli.declare import option
+from swarmlet.cli.app import App, Failure, Misuse, complain, emit, progress
+from swarmlet.cli.declare import Parsed, option
+from swarmlet.util.numerals import parse_duration
+lazy from swarmlet.client.sync import Refused
 lazy from swarmlet.fields.errors import SpecError
 lazy from swarmlet.model.proxies import read_proxy
 
@@ -18,6 +20,7 @@ if TYPE_CHECKING:
 
 #: Seconds for the nodes to start a proxy, and between two looks whether they have.
 WAIT_SECONDS, LOOK_EVERY = 30.0, 0.2
+CA_PATH = "/swarmlet/ingress/ca"
 
 node_label_option = option(
     "--node-label",
@@ -33,6 +36,23 @@ trusted_option = option(
     help="Address or subnet of a proxy whose X-Forwarded-For is passed on.",
 )
 access_log_option = option("--access-log", is_flag=True, help="Log each request as a line of JSON.")
+domain_option = option(
+    "--domain",
+    "domains",
+    multiple=True,
+    metavar="DOMAIN",
+    help="Let the swarm's CA sign all names in this domain. A later one needs a new root on every "
+    "device.",
+)
+rotate_option = option(
+    "--rotate", is_flag=True, help="Make a new root, for the names and domains in use now."
+)
+overlap_option = option(
+    "--overlap",
+    type=Parsed(parse_duration, "duration"),
+    help="With --rotate: how long the old root stays valid (default 720h); 0 if its key is stolen.",
+)
+finish_option = option("--finish", is_flag=True, help="End the old root's validity now.")
 
 
 def settings_of(name: str, document: dict[str, Any]) -> Proxy:
@@ -80,3 +100,58 @@ def troubles_of(title: str, nodes: list[dict[str, str]]) -> list[str]:
         for node in nodes
         if node["State"] != "running"
     ]
+
+
+def print_root(app: App, group: str, *, rotate: bool, overlap: int | None, finish: bool) -> None:
+    """Carry out `ca` of the command *group*. Only the root goes to standard output."""
+    if rotate and finish:
+        raise Misuse("--finish ends an earlier --rotate; for a new root at once, add --overlap 0")
+    if overlap is not None and not rotate:
+        raise Misuse("--overlap needs --rotate")
+    if rotate:
+        app.client.post(f"{CA_PATH}/rotate", {} if overlap is None else {"Overlap": overlap})
+    elif finish:
+        app.client.post(f"{CA_PATH}/finish", {})
+    root = app.client.get(CA_PATH)
+    print(root["Certificate"], end="")
+    if rotate:
+        until = root["OverlapUntil"][:16].replace("T", " ")
+        old = f"stays valid until {until} UTC" if until else "is no longer valid"
+        progress(f"{_permitted(root)} Install it on every device: the old root {old}.")
+    for warning in names_left_out(root, group):
+        complain(warning)
+
+
+def explain_root(app: App, group: str) -> None:
+    """After `enable`: say which names the root permits, once the leader has made it."""
+    until = time.monotonic() + WAIT_SECONDS
+    while True:
+        try:
+            root = app.client.get(CA_PATH)
+            break
+        except Refused as exc:
+            if exc.status != 404 or time.monotonic() >= until:
+                raise
+        time.sleep(LOOK_EVERY)  # noqa: TID251 (the command line has no event loop)
+    if root.get("Permitted") is not None:
+        emit(_permitted(root))
+        emit("A --domain that you add later means a new root on every device.")
+    for warning in names_left_out(root, group):
+        complain(warning)
+
+
+def _permitted(root: Any) -> str:
+    names = root["Permitted"]
+    listed = ", ".join(names[:10]) + (f" and {len(names) - 10} more" if len(names) > 10 else "")
+    others = f", and {listed}" if names else ""
+    return f"The root permits private addresses, private domains such as .lan{others}."
+
+
+def names_left_out(root: Any, group: str) -> list[str]:
+    """Return the warning, if certificates lack a name because of the root's constraints."""
+    if not (names := ", ".join(root.get("LeftOut") or ())):
+        return []
+    advice = f"`swarmlet {group} ca --rotate` makes a new root, which every device must install"
+    if root["OverlapUntil"]:
+        advice = f"the old root is in use until `swarmlet {group} ca --finish`"
+    return [f"the root does not permit {names}, so certificates leave that out; {advice}"]

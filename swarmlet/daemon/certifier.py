@@ -20,7 +20,7 @@ import trio
 
 from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.identity import siteca
-from swarmlet.manager import certificates
+from swarmlet.manager import certificates, webroots
 from swarmlet.manager.certificates import Action
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import Leadership
@@ -41,7 +41,10 @@ CHAIN_BYTES_MAX = 24 * 1024
 #: The longest sleep, since the clock may be set; and the pause after a write that failed.
 LOOK_SECONDS, WRITE_PAUSE = 60.0, 5.0
 #: What the plan depends on.
-TABLES = Table.PROXY, Table.CERTIFICATE, Table.SERVICE, Table.SECRET, Table.NODE, Table.FLOATING_IP
+TABLES = (
+    *(Table.PROXY, Table.CERTIFICATE, Table.ISSUER_KEY),
+    *(Table.SERVICE, Table.SECRET, Table.NODE, Table.FLOATING_IP),
+)
 
 
 class Certifier:
@@ -74,31 +77,33 @@ class Certifier:
         if await self._make_keys():
             return 0.0
         state, now = self._store.state, self._leadership.now()
+        if (old := webroots.previous(state)) is not None and old.valid_until <= now:
+            await self._delete([old])
+            logger.info("the previous root for web sites is retired")
+            return 0.0
         steps = [one for one in certificates.plan(state, now) if one.host not in self._ordering]
         due = {one: [s.host for s in steps if s.due <= now and s.action is one] for one in Action}
         if hosts := due[Action.SIGN][:BATCH]:
-            root = state.rows(Table.ISSUER_KEY)[SWARM_CA]
-            await self._put([self._signed(root, host, now) for host in hosts])
+            await self._put([self._signed(host, now) for host in hosts])
             logger.info("certificates signed hosts=%s", ",".join(hosts))
             return 0.0
         if hosts := due[Action.FORGET][:BATCH]:
-            await self._forget(hosts)
+            await self._delete([self._row(host) for host in hosts])
             return 0.0
         for host in due[Action.ORDER][: ORDERS_AT_ONCE - len(self._ordering)]:
             self._ordering.add(host)
             nursery.start_soon(self._order, state.rows(Table.PROXY)[INGRESS], host)
-        return min([LOOK_SECONDS, *(step.due - now for step in steps if step.due > now)])
+        times = [*(step.due for step in steps), old.valid_until if old else 0.0]
+        return min([LOOK_SECONDS, *(at - now for at in times if at > now)])
 
     async def _make_keys(self) -> bool:
-        """Return whether one was missing. They are never deleted, since clients trust the root."""
+        """Return whether one was missing. They stay when unused, since clients trust the root."""
         state = self._store.state
         proxies, keys, new = state.rows(Table.PROXY).values(), state.rows(Table.ISSUER_KEY), []
         if any(proxy.issuers.directory for proxy in proxies) and ACME not in keys:
             new.append(IssuerKey(id=ACME, key=siteca.new_key()))
         if any(map(certificates.needs_swarm_ca, proxies)) and SWARM_CA not in keys:
-            assert state.cluster is not None
-            root, key = siteca.new_root(state.cluster.id)
-            new.append(IssuerKey(id=SWARM_CA, key=key, certificate=root))
+            new.append(webroots.new_root(state))
         if new:
             await self._put(new)
         return bool(new)
@@ -106,9 +111,11 @@ class Certifier:
     def _row(self, host: str) -> HostCertificate:
         return self._store.state.find(Table.CERTIFICATE, host) or HostCertificate(id=host)
 
-    def _signed(self, root: IssuerKey, host: str, now: float) -> HostCertificate:
-        names = certificates.names_for(self._store.state, host)
-        pem = siteca.sign(root.certificate, root.key, names, now)
+    def _signed(self, host: str, now: float) -> HostCertificate:
+        state = self._store.state
+        root, names = certificates.signer(state, host), certificates.names_for(state, host)
+        assert root is not None
+        pem = siteca.sign(root.certificate, root.key, names, now, root.cross_signed)
         return certificates.signed(self._row(host), pem)
 
     async def _put(self, rows: Sequence[HostCertificate | IssuerKey]) -> None:
@@ -122,10 +129,10 @@ class Certifier:
 
         await Writer(self._leadership).write(write)
 
-    async def _forget(self, hosts: list[str]) -> None:
+    async def _delete(self, rows: Sequence[HostCertificate | IssuerKey]) -> None:
         def write(state: ClusterState, draft: Draft) -> None:
-            for host in hosts:
-                if (row := state.find(Table.CERTIFICATE, host)) is not None:
+            for row in rows:
+                if state.find(row.table, row.id) == row:
                     draft.delete(row)
 
         await Writer(self._leadership).write(write)

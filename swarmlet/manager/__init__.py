@@ -57,7 +57,7 @@ The map
     allocation        allocator addresses ports subnets hostconflicts encryption
     dispatch          dispatcher sessions assignments assignmentitems assignmentdiffs nodetasks
                       draining imagecopies logretention routing
-    ingress           routing certificates
+    ingress           routing certificates webroots
     nodes             liveness downcheck membership (who votes in Raft) levels upgrades
     cluster's record  clustersteps gossipkeys gossippreset rootrotation forcenewcluster
     the loop          leadership view observations taskindex decisions changes clock debounce

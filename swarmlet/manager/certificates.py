@@ -6,7 +6,7 @@ and for those whose order has failed while they have no valid certificate. daemo
 carries the steps out.
 
 The dashboard has one certificate of the swarm's CA for all managers, so that a browser sees the
-same one when a floating IP moves.
+same one when a floating IP moves. Names that the root does not permit are left out (webroots.py).
 """
 
 from __future__ import annotations
@@ -18,10 +18,12 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from swarmlet.cluster.state import ClusterState
+from swarmlet.identity import siteca
+from swarmlet.manager import webroots
 from swarmlet.manager.routing import is_served, routed_hosts
-from swarmlet.model import CERTIFICATE, HostCertificate, Proxy, Table
+from swarmlet.model import CERTIFICATE, HostCertificate, IssuerKey, Proxy, Table
 from swarmlet.model.issuers import SWARM_CA, is_address, is_host, why_not_by_acme
-from swarmlet.model.proxies import DASHBOARD, INGRESS, certified_name, listeners_of, runs_on
+from swarmlet.model.proxies import DASHBOARD, INGRESS, runs_on
 from swarmlet.model.servercertificates import Validity, read_validity
 from swarmlet.util.texts import printable
 
@@ -65,7 +67,7 @@ def plan(state: ClusterState, now: float) -> list[Step]:
             row = rows.get(host) or HostCertificate(id=host)
             steps += (
                 Step(max(due, needed_from), host, action)
-                for due, action in _steps(proxy, row, now)
+                for due, action in _steps(state, proxy, row, now)
                 if is_running or action is Action.SIGN
             )
     if needs_swarm_ca(state.find(Table.PROXY, DASHBOARD)):
@@ -73,7 +75,9 @@ def plan(state: ClusterState, now: float) -> list[Step]:
     # The others stay while they are valid, so that a route which comes back needs no new order.
     wanted = {step.host for step in steps if step.due <= max(now, _end_of(rows.get(step.host)))}
     steps += (
-        Step(_end_of(row), host, Action.FORGET) for host, row in rows.items() if host not in wanted
+        Step(0.0 if _is_orphaned(state, row) else _end_of(row), host, Action.FORGET)
+        for host, row in rows.items()
+        if host not in wanted
     )
     return sorted(steps, key=lambda step: step.due)
 
@@ -87,6 +91,8 @@ def needs_swarm_ca(proxy: Proxy | None) -> bool:
 def _dashboard_due(state: ClusterState, now: float) -> float:
     row: HostCertificate | None = state.find(Table.CERTIFICATE, OF_DASHBOARD)
     if row is None or row.valid_from > now or not has_dashboard_names(state, row.pem):
+        return 0.0
+    if not _is_of_signer(state, row):
         return 0.0
     return row.valid_from + RENEW_AFTER * (row.valid_until - row.valid_from)
 
@@ -114,18 +120,77 @@ def _end_of(row: HostCertificate | None) -> float:
     return max(row.valid_until, max(row.completed_at, row.updated_at) + row.pause + DAY)
 
 
-def _steps(proxy: Proxy, row: HostCertificate, now: float) -> Iterator[tuple[float, Action]]:
+def _steps(
+    state: ClusterState, proxy: Proxy, row: HostCertificate, now: float
+) -> Iterator[tuple[float, Action]]:
     issuers = proxy.issuers
     renewal = row.valid_from + RENEW_AFTER * (row.valid_until - row.valid_from)
     can_order = bool(issuers.directory) and not why_not_by_acme(row.id, issuers.directory)
     if can_order:
         due = renewal if row.issuer == issuers.directory else 0.0
         yield max(due, next_try(proxy, row)), Action.ORDER
-    if issuers.swarm_ca and (row.error or not can_order):
+    if _needs_signing(proxy, row) and _can_sign(state, row.id, row.id):
         if row.issuer == SWARM_CA:  # also if it was signed while the clock was ahead
-            yield (renewal if row.valid_from <= now else 0.0), Action.SIGN
+            is_good = row.valid_from <= now and _is_of_signer(state, row)
+            yield (renewal if is_good else 0.0), Action.SIGN
         else:
             yield (row.valid_until if is_served(issuers, row) else 0.0), Action.SIGN
+
+
+def _needs_signing(proxy: Proxy, row: HostCertificate) -> bool:
+    directory = proxy.issuers.directory
+    can_order = bool(directory) and not why_not_by_acme(row.id, directory)
+    return proxy.issuers.swarm_ca and (bool(row.error) or not can_order)
+
+
+def signer(state: ClusterState, host: str) -> IssuerKey | None:
+    """Return the root that signs the certificate of *host*; None until there is one.
+
+    While the root is being replaced, that is the previous one, since all clients accept it. Only a
+    host that it does not permit, and that shares its certificate with no other, needs the new one.
+    """
+    old = webroots.previous(state)
+    if old is not None and (
+        host == OF_DASHBOARD or is_address(host) or webroots.permits(old, host)
+    ):
+        return old
+    return webroots.current(state)
+
+
+def _can_sign(state: ClusterState, host: str, name: str) -> bool:
+    """Whether the certificate of *host* can have *name*."""
+    roots = signer(state, host), webroots.current(state)
+    return all(webroots.permits(root, name) for root in roots)
+
+
+def _is_of_signer(state: ClusterState, row: HostCertificate) -> bool:
+    root = signer(state, row.id)
+    return root is None or siteca.is_from(row.pem, root.certificate, root.cross_signed)
+
+
+def _is_orphaned(state: ClusterState, row: HostCertificate) -> bool:
+    """Whether it is from a root that was replaced, and the new root does not permit its host."""
+    is_of_host = row.issuer == SWARM_CA and row.id != OF_DASHBOARD
+    return is_of_host and not _can_sign(state, row.id, row.id)
+
+
+def left_out(state: ClusterState, now: float) -> list[str]:
+    """Return the names that need a certificate of the swarm's CA, and that it cannot sign."""
+    names: list[str] = []
+    if needs_swarm_ca(state.find(Table.PROXY, DASHBOARD)):
+        wanted = webroots.dashboard_names(state)
+        names += (name for name in wanted if not _can_sign(state, OF_DASHBOARD, name))
+    if needs_swarm_ca(proxy := state.find(Table.PROXY, INGRESS)):
+        assert proxy is not None
+        for host, needed_from in _needs(state).items():
+            row = state.find(Table.CERTIFICATE, host) or HostCertificate(id=host)
+            if (
+                needed_from <= now
+                and _needs_signing(proxy, row)
+                and not _can_sign(state, host, host)
+            ):
+                names.append(host)
+    return list(dict.fromkeys(names))
 
 
 def next_try(proxy: Proxy, row: HostCertificate) -> float:
@@ -174,17 +239,13 @@ def _read(pem: bytes, *, with_addresses: bool = False) -> Validity | None:
 def names_for(state: ClusterState, host: str) -> list[str]:
     """A client that uses an address names no host, so the newest of their certificates has all."""
     if host == OF_DASHBOARD:
-        proxy: Proxy = state.rows(Table.PROXY)[DASHBOARD]
-        managers = [node.facts for node in state.nodes.values() if runs_on(proxy, node)]
-        names = [*proxy.hosts, *sorted(state.rows(Table.FLOATING_IP))]
-        names += (at for at, _, _ in listeners_of(proxy) if at not in ("0.0.0.0", "::"))
-        names += sorted(name for one in managers for name in (one.address, one.hostname))
-        names += "localhost", "127.0.0.1"  # for a tunnel, as with `ssh -L`
-        return list(dict.fromkeys(filter(None, map(certified_name, names))))[:ADDRESSES_MAX]
-    if not is_address(host):
+        names = webroots.dashboard_names(state)
+    elif is_address(host):
+        others = {*routed_hosts(state), *state.rows(Table.CERTIFICATE)} - {host}
+        names = [host, *sorted(filter(is_address, others))]
+    else:
         return [host]
-    others = {*routed_hosts(state), *state.rows(Table.CERTIFICATE)} - {host}
-    return [host, *sorted(filter(is_address, others))][:ADDRESSES_MAX]
+    return [name for name in names if _can_sign(state, host, name)][:ADDRESSES_MAX]
 
 
 def signed(row: HostCertificate, pem: bytes) -> HostCertificate:

@@ -15,17 +15,22 @@ from swarmlet.model.objects import Issuers
 #: The two kinds of issuers. They are the ids of their keys, and what `ingress ls` shows.
 ACME: Final = "acme"
 SWARM_CA: Final = "swarm-ca"
+#: The id of the key that the swarm's CA had before, while its root is being replaced.
+PREVIOUS_CA: Final = "swarm-ca-previous"
 LETS_ENCRYPT: Final = "https://acme-v02.api.letsencrypt.org/directory"
 #: Seconds for one step of an order with an ACME CA.
 STEP_SECONDS_MAX: Final = 240
 ROOTS_BYTES_MAX: Final = 16 * 1024
+DOMAINS_MAX: Final = 32
 
 _LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _HOST = re.compile(rf"(?:\*\.)?(?:{_LABEL}\.)*{_LABEL}")
 _EMAIL = re.compile(r"[!-~]{1,64}@[A-Za-z0-9.-]{1,253}")
-#: Top-level domains that are reserved or common in LANs, and that no public CA issues for.
-_PRIVATE = {"arpa", "corp", "example", "home", "internal", "invalid", "lan", "local"}
-_PRIVATE |= {"localdomain", "localhost", "test"}
+#: Domains that are reserved or common in LANs, and that no public CA issues for.
+PRIVATE_DOMAINS: Final = (
+    *("corp", "example", "home", "home.arpa", "internal", "intranet", "invalid", "lan", "local"),
+    *("localdomain", "localhost", "private", "test"),
+)
 
 
 def read_issuers(fields: Fields) -> Issuers:
@@ -40,12 +45,27 @@ def read_issuers(fields: Fields) -> Issuers:
         raise SpecError("--acme-directory", f"{directory[:80]!r} is not an https:// URL")
     if len(roots) > ROOTS_BYTES_MAX:
         raise SpecError("--acme-ca", f"has more than {ROOTS_BYTES_MAX} bytes; give only the root")
+    swarm_ca, domains = fields.flag("SwarmCA"), read_domains(fields)
+    if domains and not swarm_ca:
+        raise SpecError("--domain", "needs --swarm-ca")
     return Issuers(
         email=email,
         directory=directory or (LETS_ENCRYPT if email else ""),
         roots=roots,
-        swarm_ca=fields.flag("SwarmCA"),
+        swarm_ca=swarm_ca,
+        domains=domains,
     )
+
+
+def read_domains(fields: Fields) -> tuple[str, ...]:
+    """Raises SpecError."""
+    domains = [text.lower().removeprefix("*.").strip(".") for text in fields.texts("Domains")]
+    if len(domains) > DOMAINS_MAX:
+        raise SpecError("--domain", f"at most {DOMAINS_MAX} can be given")
+    for domain in domains:
+        if not is_host(domain) or is_address(domain) or "*" in domain:
+            raise SpecError("--domain", f"{domain[:60]!r} is not a domain, such as example.com")
+    return tuple(dict.fromkeys(domains))
 
 
 def _is_https(url: str) -> bool:
@@ -64,6 +84,7 @@ def write_issuers(issuers: Issuers) -> dict[str, Any]:
         "ACMEDirectory": issuers.directory,
         "ACMERoots": issuers.roots,
         "SwarmCA": issuers.swarm_ca,
+        "Domains": list(issuers.domains),
     }
     return {key: value for key, value in document.items() if value}
 
@@ -82,6 +103,10 @@ def is_host(host: str) -> bool:
     return len(host) <= 253 and _HOST.fullmatch(host) is not None
 
 
+def is_within(host: str, domain: str) -> bool:
+    return host == domain or host.endswith(f".{domain}")
+
+
 def is_address(host: str) -> bool:
     """No top-level domain is a number."""
     return host.rpartition(".")[2].isdecimal()
@@ -95,6 +120,6 @@ def why_not_by_acme(host: str, directory: str) -> str:
     if is_address(host):
         return "certificates for addresses are not ordered"
     is_public_ca = (urlsplit(directory).hostname or "").endswith(".letsencrypt.org")
-    if is_public_ca and (top == host or top in _PRIVATE):
+    if is_public_ca and (top == host or top in ("arpa", *PRIVATE_DOMAINS)):
         return "Let's Encrypt issues only for public names"
     return ""

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.model.issuers import is_host, read_issuers, write_issuers
+from swarmlet.model.issuers import is_host, read_domains, read_issuers, write_issuers
 from swarmlet.model.objects import Issuers, Node, Proxy
 from swarmlet.model.specs import Role
 
@@ -88,19 +88,22 @@ def read_proxy(name: str, document: Any) -> Proxy:
 
 def _read_dashboard(fields: Fields) -> Proxy:
     listen, hosts = fields.text("Listen"), fields.texts("Hosts")
-    certificate = fields.text("Certificate")
+    certificate, domains = fields.text("Certificate"), read_domains(fields)
     fields.done()
     if not parse_listen(listen, "--listen")[1]:
         raise SpecError("--listen", "needs a port other than 0")
-    if hosts and certificate:
-        raise SpecError("--name", "has no effect with --certificate, which has its own names")
+    if (hosts or domains) and certificate:
+        reason = "has no effect with --certificate, which has its own names"
+        raise SpecError("--name" if hosts else "--domain", reason)
     if len(hosts) > HOSTS_MAX:
         raise SpecError("--name", f"at most {HOSTS_MAX} can be given")
     for host in hosts:
         if not certified_name(host):
             raise SpecError("--name", f"{host[:60]!r} is not a host name or an address")
-    names = tuple(map(certified_name, hosts))
-    return Proxy(id=DASHBOARD, listen_tls=listen, hosts=names, certificate=certificate)
+    names, issuers = tuple(map(certified_name, hosts)), Issuers(domains=domains)
+    return Proxy(
+        id=DASHBOARD, listen_tls=listen, hosts=names, certificate=certificate, issuers=issuers
+    )
 
 
 def certified_name(host: str) -> str:
@@ -113,8 +116,8 @@ def certified_name(host: str) -> str:
 
 def write_proxy(proxy: Proxy) -> dict[str, Any]:
     if proxy.id == DASHBOARD:
-        hosts = list(proxy.hosts)
-        return {"Listen": proxy.listen_tls, "Hosts": hosts, "Certificate": proxy.certificate}
+        own = {"Hosts": list(proxy.hosts), "Certificate": proxy.certificate}
+        return {"Listen": proxy.listen_tls} | own | write_issuers(proxy.issuers)
     document = {
         "NodeLabel": proxy.node_label,
         "Listen": proxy.listen,

@@ -211,6 +211,8 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "POST /swarmlet/check/service",
         "POST /swarmlet/check/volumes",
         "POST /swarmlet/floating-ips",
+        "POST /swarmlet/ingress/ca/finish",
+        "POST /swarmlet/ingress/ca/rotate",
         "POST /swarmlet/invitations",
         "POST /swarmlet/invitations",
         "POST /swarmlet/invitations/accept",

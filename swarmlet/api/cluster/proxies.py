@@ -5,6 +5,8 @@ DELETE /swarmlet/proxies/{name}          disable it
 GET /swarmlet/proxies/{name}             its settings, and its state on each node that is to run it
 GET /swarmlet/proxies/{name}/state       for the leader: its state on this node
 GET /swarmlet/ingress/ca                 the root of the swarm's CA for web sites
+POST /swarmlet/ingress/ca/rotate         replace that root, with an `Overlap`
+POST /swarmlet/ingress/ca/finish         end the overlap now
 GET /swarmlet/routes                     the routed services and their tasks, as this node has them
 POST /swarmlet/routes/follow             the same whenever it changes (101; daemon/proxyfeed.py)
 POST /swarmlet/functions/{id}/scale      for a gateway, also on a worker: change a function's size
@@ -15,6 +17,7 @@ from __future__ import annotations
 import dataclasses
 import ssl
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import trio
@@ -32,7 +35,7 @@ from swarmlet.manager import levels
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.kinds import Delete
 from swarmlet.model import Node, Proxy, Replicated, Table
-from swarmlet.model.issuers import SWARM_CA, missing_library
+from swarmlet.model.issuers import missing_library
 from swarmlet.model.proxies import (
     DASHBOARD,
     FUNCTIONS,
@@ -44,7 +47,13 @@ from swarmlet.model.proxies import (
 )
 from swarmlet.model.routes import FUNCTION, FUNCTION_REPLICAS_MAX, FUNCTION_USED
 from swarmlet.util.waiting import for_each
-lazy from swarmlet.manager.certificates import dashboard_certificate, describe, has_dashboard_names
+lazy from swarmlet.manager import webroots
+lazy from swarmlet.manager.certificates import (
+    dashboard_certificate,
+    describe,
+    has_dashboard_names,
+    left_out,
+)
 lazy from swarmlet.model.servercertificates import fingerprint, read_validity
 
 _PATH = "/swarmlet/proxies/{name}"
@@ -63,6 +72,8 @@ def _name_in(call: Call) -> str:
 async def enable(call: Call) -> None:
     proxy = read_proxy(_name_in(call), await call.request.body.json())
     levels.require(call.view.state, LEVEL, "the built-in ingress, gateway and dashboard")
+    if proxy.issuers.domains:
+        levels.require(call.view.state, levels.RELEASE_1_1, "domains for the swarm's CA")
     if proxy.certificate:
         _check_certificate(call, proxy)
     if proxy.issuers.directory and (missing := missing_library()):
@@ -144,11 +155,32 @@ async def states_on_nodes(call: Call, proxy: Proxy) -> list[dict[str, str]]:
 
 
 async def root_certificate(call: Call) -> Answer:
-    if (found := call.view.state.find(Table.ISSUER_KEY, SWARM_CA)) is None:
+    state = call.view.state
+    if (root := webroots.current(state)) is None:
         raise ApiError(
             404, "the swarm has no CA for web sites yet; see `ingress enable --swarm-ca`"
         )
-    return json_response({"Certificate": found.certificate.decode()})
+    old = webroots.previous(state)
+    domains = [one for one in webroots.domains(state) if not webroots.permits(root, f"*.{one}")]
+    return json_response(
+        {
+            "Certificate": root.certificate.decode(),
+            "Permitted": webroots.permitted_names(root),
+            "LeftOut": list(dict.fromkeys((*domains, *left_out(state, call.view.now)))),
+            "OverlapUntil": timestamp(old.valid_until) if old else "",
+        }
+    )
+
+
+async def rotate_root(call: Call) -> None:
+    fields = Fields(await call.request.body.json())
+    overlap = fields.integer("Overlap", webroots.OVERLAP * 10**9) / 1e9
+    fields.done()
+    await call.control.change(partial(webroots.rotate, overlap))
+
+
+async def finish_rotation(call: Call) -> None:
+    await call.control.change(webroots.finish)
 
 
 def _state_here(call: Call, name: str) -> dict[str, Any]:
@@ -215,6 +247,8 @@ ROUTES = (
     Route("GET", _PATH, inspect, Right.MANAGE),
     Route("GET", f"{_PATH}/state", state, Right.NODE),
     Route("GET", "/swarmlet/ingress/ca", root_certificate, Right.MANAGE),
+    Route("POST", "/swarmlet/ingress/ca/rotate", Once(rotate_root, 204), Right.MANAGE),
+    Route("POST", "/swarmlet/ingress/ca/finish", Once(finish_rotation, 204), Right.MANAGE),
     Route("GET", "/swarmlet/routes", routes, Right.HOST),
     Route("POST", "/swarmlet/routes/follow", follow, Right.HOST),
     Route("POST", "/swarmlet/functions/{id}/scale", scale_function, Right.OWN),

@@ -16,6 +16,8 @@ from tests.lab import eventually
 
 pytestmark = pytest.mark.level5
 
+UNTRUSTED = 60  # the exit code of curl
+
 
 def dashboards(host):
     return [one.pid for one in host.processes() if "addons.dashboard" in str(one.command)]
@@ -86,6 +88,27 @@ async def test_enable_serve_change_and_disable():
         assert f"https://{floating}:9443\n" in (await cli("dashboard", "status")).stdout
         own = await site.lab.client("curl", "-sk", f"https://{worker.address}:9443/", check=False)
         assert own.code != 0
+
+        # A later domain needs a new root. Both roots are valid until the overlap ends.
+        named = "--name", "swarm.example.org", "--domain", "example.org"
+        late = await cli("dashboard", "enable", *named)
+        assert "does not permit example.org, swarm.example.org" in late.stderr
+        assert f"https://{floating}:9443\n" in late.stdout
+        assert "leave out swarm.example.org" in (await cli("status", check=False)).stdout
+        (old := site.lab.folder / "old.crt").write_text(root.read_text())
+        root.write_text((await cli("dashboard", "ca", "--rotate")).stdout)
+        await eventually(lambda: curl(f"{address}/ui/"))
+        await curl(f"{address}/ui/", "--cacert", str(old))
+        await cli("dashboard", "ca", "--finish")
+        by_name = "--resolve", f"swarm.example.org:9443:{manager.address}"
+        await eventually(lambda: curl("https://swarm.example.org:9443/ui/", *by_name))
+        old.write_text(root.read_text())
+        root.write_text((await cli("dashboard", "ca", "--rotate", "--overlap", "1s")).stdout)
+        with_old = partial(
+            site.lab.client, "curl", "-s", "--cacert", str(old), address, check=False
+        )
+        await eventually(with_old, until=lambda done: done.code == UNTRUSTED)
+        await eventually(lambda: curl(f"{address}/ui/"))
 
         # A certificate of the user's own.
         missing = await cli("dashboard", "enable", "--certificate", "site", check=False)
