@@ -264,6 +264,24 @@ def _read_variables(file: IO[bytes]) -> dict[str, str]:
 
 
 @command()
+@argument("name", metavar="SITE")
+@pass_app
+def unlock_key(app: App, name: str) -> None:
+    """Show the recovery key that a site has sent to this hub. The site may be off.
+
+    `swarmlet unlock` needs it there if all of the site's managers are on new machines.
+
+    swarmlet fleet unlock-key shop07
+    """
+    if not (key := app.client.get(f"{PATH}/sites/{name}/recovery-key")["Key"]):
+        raise Failure(
+            f"site {name} has sent no key: it has autolock, an older release or `view` access, or "
+            "has not been connected yet"
+        )
+    emit(key)
+
+
+@command()
 @_sites
 @pass_app
 def rm(app: App, names: tuple[str, ...]) -> None:

@@ -206,6 +206,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "upgrade": ("fleet_upgrade:upgrade", "Upgrade swarmlet on sites, in waves"),
             "rollout": ("fleet_rollout:rollout", "Show, pause, resume or roll back rollouts"),
             "update": ("fleet:update", "Change the labels and variables of sites"),
+            "unlock-key": ("fleet:unlock_key", "Show the recovery key of a site's managers"),
             "rm": ("fleet:rm", "Remove sites"),
             "status": ("fleet:status", "Show this swarm's part in a fleet, and its link"),
             "access": ("fleet:access", "Restrict the hub to viewing this site, or lift that"),

@@ -34,8 +34,9 @@ async def test_a_hub_and_its_sites() -> None:
         *managers, north, south = lab.hosts
         h1, h2, h3 = managers
         await a_few_at_once(start, lab.hosts)
-        for host in h1, north, south:
+        for host in h1, south:
             await host.run("swarmlet", "init")
+        await north.run("docker", "swarm", "init")  # which shows nobody a recovery key
         for host in h2, h3:
             await Swarm(lab).join(host, "manager")
         await eventually(Swarm(lab).voters, until=lambda count: count == 3)
@@ -60,6 +61,15 @@ async def test_a_hub_and_its_sites() -> None:
         await wait_for(h2, shop="well", ship="well")
         assert "region=north" in await hub("swarmlet fleet ls")
         assert "run this on its hub" in await shop("swarmlet fleet ls", code=1)
+
+        # The hub keeps the recovery key of a site that gives it full access.
+        async def holder():
+            return json.loads((await north.api("GET", "/swarmlet/recovery-key")).body)
+
+        kept = await eventually(holder, until=lambda found: found["Holder"] == "hub")
+        assert await hub("swarmlet fleet unlock-key shop") == f"{kept['Key']}\n"
+        assert kept["Key"] not in await hub("swarmlet fleet inspect shop")
+        assert "has sent no key" in await hub("swarmlet fleet unlock-key ship", code=1)
 
         # Commands of every kind of connection.
         at = "swarmlet --site shop"
@@ -91,6 +101,7 @@ async def test_a_hub_and_its_sites() -> None:
         assert '"DB=********"' in await hub(f"{curl}/sites/shop/api/v1.50/services/one_web")
         assert "role admin" in await hub(f"{curl}/sites/shop/api/swarm/unlockkey")
         assert "role admin" in await hub(f"{curl}/credentials")
+        assert "role admin" in await hub(f"{curl}/sites/shop/recovery-key")
 
         # Reports become conditions and metrics, and the hub stores none of them.
         async def log_index():
@@ -122,6 +133,7 @@ async def test_a_hub_and_its_sites() -> None:
         await eventually(
             partial(shop, "swarmlet fleet status; true"), until=lambda said: "removed it" in said
         )
+        await eventually(holder, until=lambda found: found["Holder"] == "")
         assert "2/2" in await shop("swarmlet fleet leave && swarmlet service ls")
         assert "still has sites" in await hub("swarmlet fleet leave", code=1)
         await ship("swarmlet fleet leave")

@@ -44,6 +44,8 @@ STRANGERS_MAX = 256
 LINKS_MAX = 3
 #: The least time between two reports of a link, and between two tries to ask the daemon.
 REPORT_SECONDS = RETRY_SECONDS = 1.0
+#: The least time between two recovery keys of a site.
+KEY_SECONDS = 5.0
 
 
 @dataclass(slots=True)
@@ -55,6 +57,7 @@ class Site:
     #: Of the last link that has ended.
     last_report: dict[str, Any] | None = None
     heard_at: float | None = None
+    key_due_at: float = 0.0
 
     def best_link(self) -> Multiplexer | None:
         """The one that has reported last. A manager that is cut off from a leader comes second."""
@@ -153,6 +156,8 @@ class Hub:
                 answer = {"Error": "the hub does not know this site, or has removed it"}
             elif action == "leave":
                 await self._daemon.ask("POST", f"/swarmlet/fleet/sites/{site.name}/leave")
+            elif action == "escrow":
+                await self._keep_key(site, request.get("Key"))
             elif action != "link":
                 answer = {"Error": "the hub does not know this request; upgrade it"}
         except ClientError as exc:
@@ -160,6 +165,15 @@ class Hub:
             answer = answer or {"Error": str(exc) if is_final else "the hub is busy; try again"}
         await greeting.send(stream, answer)
         return self._sites.get(key) if action == "link" and not answer else None
+
+    async def _keep_key(self, site: Site, key: object) -> None:
+        """Raises ClientError."""
+        # A new key is a write, so a site must not send them as fast as it likes.
+        due = site.key_due_at = max(trio.current_time(), site.key_due_at) + KEY_SECONDS
+        await trio.sleep_until(due - KEY_SECONDS)
+        async with self._asking:
+            path = f"/swarmlet/fleet/sites/{site.name}/recovery-key"
+            await self._daemon.ask("PUT", path, {"Key": key})
 
     async def _link(self, site: Site, stream: TlsStream) -> None:
         link = Multiplexer(stream)

@@ -17,7 +17,7 @@ from typing import Any
 import trio
 
 from swarmlet import VERSION
-from swarmlet.addons.fleet import greeting
+from swarmlet.addons.fleet import escrow, greeting
 from swarmlet.addons.fleet.multiplexer import Channel, Multiplexer
 from swarmlet.addons.fleet.stacks import Stacks
 from swarmlet.addons.fleet.upgrade import Upgrade
@@ -72,6 +72,7 @@ class Agent:
                     self._note(str(exc))
                 except greeting.Rejected as exc:
                     self._note(str(exc))
+                    await escrow.forget_hub(self._daemon)
                     pause = REJECTED_SECONDS
                 else:
                     self._note("")
@@ -120,6 +121,10 @@ class Agent:
                 def accept(channel: Channel, headers: Mapping[str, str]) -> None:
                     nursery.start_soon(self._serve, folder, channel, headers)
 
+                if (
+                    not self._view_only
+                ):  # with a disk, the key opens all that such a hub may not see
+                    nursery.start_soon(escrow.escrow_key, self._daemon, self._dialer)
                 await Multiplexer(stream, accept).run()
                 nursery.cancel_scope.cancel()
         finally:

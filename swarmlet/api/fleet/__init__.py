@@ -2,6 +2,7 @@
 
     routes.py         founding, joining and leaving a fleet, and the list of sites
     tokens.py         join tokens; admits and removes sites
+    recoverykeys.py   the keys that open the sealed managers of sites
     tunnels.py        the API of a site, through the hub
     deployments.py    the stacks that the hub gives to its sites; manager/rollouts.py has the rules
     upgrades.py       the releases of swarmlet that it gives to them in the same way
