@@ -105,14 +105,13 @@ def permits(root_pem: bytes, host: str) -> bool:
     """Whether clients take *host* from this root. One other name spoils a whole certificate."""
     if (constraints := constraints_of(root_pem)) is None:
         return True
-    name = _general_name(host)
-    permitted = [
-        one.value for one in constraints.permitted_subtrees or () if type(one) is type(name)
-    ]
+    name, permitted = _general_name(host), constraints.permitted_subtrees or []
     if isinstance(name, x509.IPAddress):
-        return any(name.value in network for network in permitted)
+        networks = (one.value for one in permitted if isinstance(one, x509.IPAddress))
+        return any(name.value in ip_network(network) for network in networks)
     is_excluded = any(host.endswith(one.value) for one in constraints.excluded_subtrees or ())
-    return not is_excluded and any(f".{host}".endswith(f".{one}") for one in permitted)
+    domains = (one.value for one in permitted if isinstance(one, x509.DNSName))
+    return not is_excluded and any(f".{host}".endswith(f".{domain}") for domain in domains)
 
 
 @lru_cache(4096)
