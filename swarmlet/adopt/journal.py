@@ -60,13 +60,15 @@ def locked_journal(state_dir: Path) -> Iterator[Journal]:
         os.close(lock)
 
 
-def update_spec(client: Client, path: str, changed: Callable[[Document], Document]) -> None:
+def update_spec(
+    client: Client, path: str, changed: Callable[[Document], Document], **query: str
+) -> None:
     """Change the node or service at *path*."""
 
     def send(row: Document) -> None:
-        # The replicas that a service gets here have already run that way under Docker.
-        query = {"version": row["Version"]["Index"], "checkData": "false"}
-        client.post(f"{path}/update", changed(row["Spec"]), **query)
+        client.post(
+            f"{path}/update", changed(row["Spec"]), version=row["Version"]["Index"], **query
+        )
 
     change(client, path, send)
 
@@ -122,7 +124,7 @@ class Undo:
             template = {**spec["TaskTemplate"], "Placement": placement}
             return {**spec, "Mode": mode, "TaskTemplate": template}
 
-        update_spec(self._swarmlet, f"/services/{name}", as_before)
+        update_spec(self._swarmlet, f"/services/{name}", as_before, checkData="false")
 
     def _wait_for_tasks(self, service: str) -> None:
         filters = {"label": [f"com.docker.swarm.service.name={service}"]}

@@ -186,7 +186,8 @@ class Takeover:
         if (before := self._plan.swarmlet.services.get(name)) is not None:
             placement = before["Spec"]["TaskTemplate"].get("Placement")
             self._undo_by("restore_service", name, before["Spec"]["Mode"], placement)
-            update_spec(client, f"/services/{name}", lambda _: spec)
+            # The replicas that it gets here have already run that way under Docker.
+            update_spec(client, f"/services/{name}", lambda _: spec, checkData="false")
             return
         for kind, reference in references(spec):
             row = client.get(f"/{kind.lower()}s/{reference[f'{kind}Name']}")

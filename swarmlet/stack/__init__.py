@@ -9,6 +9,8 @@ From a file to running services
     4. apply.py has the leader check them all (checks.py), and then makes them. revisions.py records
        that as a revision of the stack, and waiting.py waits until convergence.py is content.
 
+renames.py finds services that have only changed their names.
+
 prefetch.py brings a stack's images to the nodes beforehand, and serialization.py writes a
 translated stack as JSON. bundle.py carries a revision to an offline site, and grants.py says what
 a stack from a repository may use.

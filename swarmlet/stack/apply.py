@@ -434,6 +434,9 @@ class Deployment:
             "startEmpty": self._start_empty,
             "volumeNode": self._volume_nodes.get(name) or None,
         }
+        # Files that earlier services have written since the check must not stop it halfway, and a
+        # rollback, which has no check, is never refused.
+        query["checkData"] = "false"
         if change.verb == CREATE:
             answer = client.call("POST", "/services/create", spec, query=query, headers=headers)
             self._add_fresh(answer["ID"], name)

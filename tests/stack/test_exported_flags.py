@@ -50,7 +50,7 @@ TABLE = """
 | --mount src=v-{{.Task.Slot}},dst=/v | --mount dst=/v,volume-opt=type=nfs,volume-opt=device=:/a
 --mount type=tmpfs,dst=/t | --mount type=tmpfs,dst=/t,tmpfs-size=1m,tmpfs-mode=1770
 --mount type=bind,src=/,dst=/b,ro,bind-propagation=rslave \
-| --mount type=bind,src=/a,dst=/b,bind-recursive=disabled
+| --mount type=bind,src=/a,dst=/b,bind-recursive=disabled --movable-mounts /b --share-volumes
 --secret s | --secret source=s,target=/v/s,uid=1234,mode=0400 --secret source=s,target=again
 --config c | --config source=c,target=/etc/c,gid=7,mode=0
 --shm-size 3m --oom-score-adj -300
@@ -78,7 +78,7 @@ TABLE = """
 | --rollback-delay 1s --rollback-failure-action continue --rollback-max-failure-ratio 0.3
 """
 CHOICES = [line.split("|") for line in TABLE.strip().splitlines()]
-NOT_IN_A_SPEC = "--env-file --with-registry-auth --no-resolve-image --detach --quiet"
+NOT_IN_A_SPEC = "--env-file --with-registry-auth --no-resolve-image --detach --quiet --start-empty"
 THERE = {"network": ["lan", "two", "host"], "secret": ["s"], "config": ["c"]}
 
 

@@ -6,7 +6,7 @@ Their query may have
 
     startEmpty=A,B      the service may start without the files of these volumes
     volumeNode=ID       the node that the dry run has chosen for the service's group
-    checkData=false     nothing is refused: `adopt` recreates what has already run that way
+    checkData=false     nothing is refused: there was a dry run, or the spec has run before
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, json_response
-from swarmlet.manager import levels, stacks, volumeplacement, volumerequests
+from swarmlet.manager import levels, volumeplacement, volumerequests
 from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.replication import Mounts
 from swarmlet.manager.view import View
@@ -55,8 +55,7 @@ class Findings:
 async def check_data(call: Call, spec: ServiceSpec, warnings: list[str]) -> DataPlan:
     """Return what is to be stored with *spec*, and add to *warnings*. Raises BadRequest."""
     found = await examine(call, [spec])
-    is_checked = call.request.query.flag("checkData", default=True)
-    if found.faults and is_checked and not _is_rolled_back(call.view, spec):
+    if found.faults and (call.request.query.flag("checkData", True) or not call.is_by_admin):
         raise BadRequest("\n".join(found.faults))
     warnings += found.warnings
     return found.plans[spec.name]
@@ -74,12 +73,6 @@ async def dry_run(call: Call) -> Answer:
     }
     told = {"Faults": found.faults, "Warnings": found.warnings}
     return json_response({"Nodes": nodes, "Directories": found.directories, **told})
-
-
-def _is_rolled_back(view: View, spec: ServiceSpec) -> bool:
-    """Whether the leader is rolling its stack back, which it does with ordinary updates."""
-    rows = stacks.by_stack(view.state).get(spec.labels.get(NAMESPACE, ""))
-    return bool(rows and rows[-1].state is stacks.DEPLOYING and rows[-1].restores is not None)
 
 
 async def examine(call: Call, specs: Sequence[ServiceSpec], *, is_plan: bool = False) -> Findings:

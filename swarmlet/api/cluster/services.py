@@ -13,6 +13,7 @@ import trio
 from swarmlet.agent.taskconfig import high_id_notices
 from swarmlet.agent.templates import has_templates
 from swarmlet.agent.validation import check_asked
+from swarmlet.api.cluster.datachecks import check_data
 from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.mountchecks import check_mounts, check_replicated
 from swarmlet.api.cluster.redaction import MASK, mask_service
@@ -158,6 +159,7 @@ async def create_service(call: Call) -> Sequence[str]:
     # Docker's clients count on a service being created whatever its nodes have.
     warnings = await check_mounts(call, spec, None) if call.request.is_of_own_cli else []
     new_volumes = await check_replicated(call, spec, warnings)
+    data = await check_data(call, spec, warnings)
     control = call.control
     control.see_own_host(await call.node.engine.network.surroundings.look())
     await control.create_service(
@@ -166,6 +168,7 @@ async def create_service(call: Call) -> Sequence[str]:
         ask_registry=_asks_registry(call, spec),
         awaits_images=not call.request.is_of_own_cli,  # as Docker; our commands refuse a typo
         new_volumes=new_volumes,
+        data=data,
     )
     return [*control.warnings, *warnings, *_warnings_of(spec, body)]
 
@@ -234,6 +237,7 @@ async def update_service(call: Call) -> Sequence[str]:
         if not query.flag("ifChanged"):  # a deployment has had its dry run
             spec, warnings = await _before_replacing(call, spec, service)
     new_volumes = {} if is_rollback else await check_replicated(call, spec, warnings)
+    data = None if is_rollback else await check_data(call, spec, warnings)
     control = call.control
     await control.update_service(
         service.id,
@@ -248,6 +252,7 @@ async def update_service(call: Call) -> Sequence[str]:
         ask_registry=_asks_registry(call, spec, login_of(service, spec.task)),
         awaits_images=not call.request.is_of_own_cli,
         new_volumes=new_volumes,
+        data=data,
     )
     warnings += [*control.warnings, *_warnings_of(spec, {} if is_rollback else body)]
     if (scale := spec.autoscale) and spec.mode != service.spec.mode and not is_rollback:
