@@ -274,6 +274,10 @@ async def test_a_replicated_volume_grows_in_use_and_is_written_to_with_little_me
         await inside("touch /d/end")
         await wait_for("test -e /d/ended")
 
+        # Nor does it show in the mount's options that an error has stopped all writes.
+        await machine.run("sh", "-c", "echo test | tee /sys/fs/ext4/loop*/trigger_fs_error")
+        await wait_for("touch /d/after")
+
         await inside("echo unflushed > /d/file")
         await machine.shut_down_and_boot()
         await wait_for("grep -q unflushed /d/file")

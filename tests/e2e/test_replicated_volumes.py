@@ -96,6 +96,9 @@ async def test_it_is_used_moved_saved_and_removed() -> None:
             before = [copy.stat().st_mtime_ns for copy in _files_of_copies(s)]
             await trio.sleep(45)
             assert [copy.stat().st_mtime_ns for copy in _files_of_copies(s)] == before
+        # As on Debian's kernels, the mount's options then do not show it.
+        place = str(other.state_dir / "volumes/data/_data")
+        await other.run("mount", "-o", "remount,errors=continue", place)
         await other.run("sh", "-c", f"echo test > /sys/fs/ext4/{loop.parts[3]}/trigger_fs_error")
         await eventually(other.main_pids, until=lambda pids: not pids)
         assert await run_with_volume(other, "data", "touch /data/file; cat /data/file") == "moved\n"

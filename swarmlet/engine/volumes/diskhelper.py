@@ -23,9 +23,12 @@ from swarmlet.runtime import syscalls
 
 #: The directory of the file system that containers see. Beside it is lost+found.
 DATA = "data"
+#: The file also says how many errors the file system had counted when it was mounted.
 LOCK = "lock"
 #: The exit code for a file system that e2fsck does not repair without being asked.
 DAMAGED = 4
+#: Bits of the exit code in e2fsck(8): 1 and 2 say that it has repaired something.
+FSCK_REPAIRED, FSCK_UNCORRECTED, FSCK_OPERATIONAL = 3, 4, 8
 #: Named one by one, so that every node's kernel and e2fsprogs can use what any other has made.
 FEATURES = (
     "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,"
@@ -50,6 +53,7 @@ FIFREEZE, FITHAW, FITRIM = 0xC0045877, 0xC0045878, 0xC0185879
 EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_DEFAULT = 0x8004587D, 0
 EXT4_MAGIC, EXT4_MAGIC_AT = b"\x53\xef", 1024 + 56
 EXT4_BLOCKS_AT, EXT4_BLOCKS_HIGH_AT = 1024 + 4, 1024 + 0x150
+EXT4_ERRORS_AT = 1024 + 0x194
 
 
 class Damaged(Exception):
@@ -57,7 +61,10 @@ class Damaged(Exception):
 
 
 def mount(file: str, place: str, mode: str) -> None:
-    """Mount the file system in *file* at *place*. In the *mode* "new" it is created if need be."""
+    """Mount the file system in *file* at *place*.
+
+    In the *mode* "new" it is created if need be, and in "suspect" it is checked even if clean.
+    """
     if not os.path.ismount(place):
         device, loop = _attach_loop(file)
         try:
@@ -65,8 +72,10 @@ def mount(file: str, place: str, mode: str) -> None:
             if mode == "new" and os.pread(loop, 2, EXT4_MAGIC_AT) != EXT4_MAGIC:
                 _format(device)
             elif mode != "snapshot":
-                _check(device, loop)
+                _check(device, loop, is_forced=mode == "suspect")
             os.makedirs(place, exist_ok=True)
+            with open(f"{os.path.dirname(place)}/{LOCK}", "w") as note:
+                note.write(str(int.from_bytes(os.pread(loop, 4, EXT4_ERRORS_AT), "little")))
             syscalls.mount(device, place, "ext4", 0, MOUNT_OPTIONS)
         finally:
             os.close(loop)
@@ -113,12 +122,18 @@ def _format(device: str) -> None:
     _require("mke2fs", "-qF", "-t", "ext4", "-O", FEATURES, *geometry, *lazily, device)
 
 
-def _check(device: str, loop: int) -> None:
+def _check(device: str, loop: int, *, is_forced: bool) -> None:
     """Replay the journal, and repair what is safe to repair."""
-    code, said = _run("e2fsck", "-p", device)
-    if code not in (0, 1, 2, 3):
-        os.fsync(loop)  # raises if the fault is the device's
+    code, said = _run("e2fsck", "-pf" if is_forced else "-p", device)
+    if 0 <= code <= FSCK_REPAIRED:
+        return
+    os.fsync(loop)  # raises if the fault is the device's
+    # Without any superblock it exits as it does without memory, but advises `e2fsck -b`.
+    has_no_superblock = code == FSCK_OPERATIONAL and "e2fsck -b" in said
+    if code & ~FSCK_REPAIRED == FSCK_UNCORRECTED or has_no_superblock:
         raise Damaged(said)
+    how = f"was killed by signal {-code}" if code < 0 else f"could not run (exit code {code})"
+    raise OSError(0, f"e2fsck {how}: {said}".removesuffix(": "))
 
 
 def _sync(place: str) -> None:
@@ -180,9 +195,23 @@ def grow(file: str, place: str) -> None:
     loop = os.open(device, os.O_RDONLY)
     if os.lseek(loop, 0, os.SEEK_END) < size:
         fcntl.ioctl(loop, LOOP_SET_CAPACITY)
+    if _blocks_on(loop) >= size // BLOCK_BYTES:
+        return
+    code, said = _run("resize2fs", device)
+    if "Permission denied to resize" in said:
+        raise OSError(0, "the daemon lacks the capability CAP_SYS_RESOURCE, which resize2fs needs")
+    if code:
+        raise OSError(0, f"resize2fs failed: {said or f'exit code {code}'}")
+
+
+def measure(place: str) -> None:
+    """Print the size of the mounted file system, with all that it needs for itself."""
+    print(_blocks_on(os.open(_device_of(place), os.O_RDONLY)) * BLOCK_BYTES)
+
+
+def _blocks_on(loop: int) -> int:
     low, high = (os.pread(loop, 4, at) for at in (EXT4_BLOCKS_AT, EXT4_BLOCKS_HIGH_AT))
-    if int.from_bytes(low + high, "little") < size // BLOCK_BYTES:
-        _require("resize2fs", device)
+    return int.from_bytes(low + high, "little")
 
 
 def trim(place: str) -> None:
@@ -227,7 +256,7 @@ def _run(*command: str) -> tuple[int, str]:
 
 
 OPERATIONS = {
-    one.__name__: one for one in (mount, bind, flush, unmount, unbind, grow, trim, freeze)
+    one.__name__: one for one in (mount, bind, flush, unmount, unbind, grow, measure, trim, freeze)
 }
 
 

@@ -72,7 +72,7 @@ class Disk:
         return fuse, memory
 
     async def mount(self, mode: str) -> None:
-        """*mode* is "new", "old" or "snapshot". Raises DamagedFileSystem besides."""
+        """*mode* is "new", "old", "suspect" or "snapshot". Raises DamagedFileSystem besides."""
         await self._do("mount", self.file, self.place, mode)
 
     async def bind(self, target: Path) -> None:
@@ -87,6 +87,22 @@ class Disk:
 
     async def grow(self) -> None:
         await self._do("grow", self.file, self.place)
+
+    async def size(self) -> int:
+        """Return the bytes of its file that the file system takes."""
+        async with self._running("measure", self.place) as process:
+            assert process.stdout is not None
+            said = b"".join([part async for part in process.stdout])
+        return int(said)
+
+    def has_new_errors(self, mount: Line) -> bool:
+        """Whether ext4 has met an error since it was mounted.
+
+        Linux 6.1 and 6.12 then refuse all writes, but do not show that in the mount's options.
+        """
+        loop = Path(f"/sys/dev/block/{mount.device}").readlink().name
+        before = int((self.folder / diskhelper.LOCK).read_text() or 0)  # release 1.0 left it empty
+        return int(Path(f"/sys/fs/ext4/{loop}/errors_count").read_text()) > before
 
     async def trim(self) -> None:
         await self._do("trim", self.place)
