@@ -109,6 +109,7 @@ class NodeStorage:
             copies=controller.reports(),
             free_bytes=rounded(max(0, self._free_bytes - controller.reserved_bytes)),
             unable=self._unable or controller.error,
+            displaced=frozendict(controller.displaced.kept),
         )
 
     def _look(self) -> None:

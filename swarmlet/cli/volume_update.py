@@ -72,7 +72,9 @@ def update(app: App, name: str, copies: int | None, size: str | None, failover: 
     elif volume:
         if volume["Status"]["HeldBy"].startswith(TO_PLAIN):  # that conversion is given up
             _release(client, volume)
-        client.post(f"{REPLICATED}/{name}/update", copies=copies, size=size, failover=failover)
+        changes = {"copies": copies, "size": size, "failover": failover}
+        for warning in client.post(f"{REPLICATED}/{name}/update", **changes).get("Warnings") or ():
+            complain(f"swarmlet: {warning}")
     else:
         source = _find_plain(client, name)
         if not (copies and size):
@@ -216,10 +218,15 @@ def _copy_to_plain(client: Client, volume: dict[str, Any], aside: str) -> None:
 
 @command()
 @option("-f", "--force", is_flag=True, help="Accept the loss that the command names.")
+@option(
+    "--allow-inconsistent",
+    is_flag=True,
+    help="With --force, also take a copy that was catching up, and mixes old and new blocks.",
+)
 @argument("name", metavar="VOLUME")
 @argument("node")
 @pass_app
-def promote(app: App, name: str, node: str, force: bool) -> None:
+def promote(app: App, name: str, node: str, force: bool, allow_inconsistent: bool) -> None:
     """Use a node's copy of a replicated volume whose writer is lost, even if that copy is stale.
 
     Run it on a manager. Without --force it only says what would be lost, if anything would.
@@ -229,6 +236,7 @@ def promote(app: App, name: str, node: str, force: bool) -> None:
     if not (name and node) or "/" in name:
         raise Misuse("give the name of a volume and that of a node")
     path = f"{REPLICATED}/{name}/promote"
-    if lost := app.client.post(path, node=own_or(app, node), force=force or None)["Lost"]:
+    flags = {"force": force or None, "inconsistent": allow_inconsistent or None}
+    if lost := app.client.post(path, node=own_or(app, node), **flags)["Lost"]:
         complain(f"swarmlet: lost: {lost}")
     emit(name)

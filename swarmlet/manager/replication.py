@@ -267,6 +267,7 @@ class _Planner:
             is_known = not self._storage.is_in_doubt(volume)
             asked = volumecopies.with_proposal(self._storage, volume) if is_known else None
             next_ = asked or self._step(group, volume, target)
+            next_ = volumecopies.with_generations(self._storage, next_)
             after[volume.name] = next_ = self._with_hosts(group, next_, target)
             group.placed.update(next_.nodes)
             if asked or next_ != volume or volume.id not in view.state.volumes:

@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 
+from swarmlet.manager import levels
 from swarmlet.manager.filters import why_away
 from swarmlet.manager.hostconflicts import name_of
 from swarmlet.manager.view import View
@@ -41,6 +42,11 @@ class Storage:
             for copy in report.copies
             if node in view.state.nodes
         }
+        #: The nodes and the directories of displaced copies, by the volume's id.
+        self.displaced: dict[str, list[tuple[NodeId, str]]] = {}
+        for node, report in view.storage.items():
+            for directory, id_ in report.displaced.items():
+                self.displaced.setdefault(id_, []).append((node, directory))
         self._counts: Counter[NodeId] = Counter()
         #: Bytes of the copies that a node was given, and has not yet reserved on its disk.
         self._promised: Counter[NodeId] = Counter()
@@ -74,6 +80,19 @@ class Storage:
     def error(self, volume: ReplicatedVolume, node: NodeId) -> str:
         report = self.report(volume, node)
         return report.error if report else ""
+
+    def is_outdated(self, volume: ReplicatedVolume, node: NodeId) -> bool:
+        """Whether *node* is there, and has a whole copy that is older than it once was."""
+        report = self.report(volume, node)
+        return report is not None and report.is_outdated and self.is_connected(node)
+
+    def is_inconsistent(self, volume: ReplicatedVolume, node: NodeId) -> bool:
+        """A copy that has all acknowledged writes stays consistent while it gets the others."""
+        report = self.report(volume, node)
+        if report is None or not report.is_inconsistent:
+            return False
+        is_unsure = report.is_outdated or volume.manual_failover or self.is_in_doubt(volume)
+        return is_unsure or node not in volume.in_sync
 
     def is_name_taken(self, volume: ReplicatedVolume, node: NodeId) -> bool:
         report = self.report(volume, node)
@@ -136,8 +155,10 @@ def changed(before: ReplicatedVolume, after: ReplicatedVolume, now: float) -> Re
     assert after.writer == before.writer or after.epoch > before.epoch
     left = {**dict.fromkeys(before.in_sync, now), **before.stale_since}
     stale = {node: at for node, at in left.items() if node in after.nodes}
+    holders = {*after.nodes, *after.discarded} - {*after.in_sync}
     return replace(
         after,
+        displaced=tuple(node for node in after.displaced if node in holders and not after.removed),
         stale_since=frozendict({n: at for n, at in stale.items() if n not in after.in_sync}),
         revision=before.revision + 1,
         updated_at=now,
@@ -178,6 +199,14 @@ def with_writer(volume: ReplicatedVolume, writer: NodeId) -> ReplicatedVolume:
     )
 
 
+def with_generations(storage: Storage, volume: ReplicatedVolume) -> ReplicatedVolume:
+    """Let the copies store generations once none of their nodes can go back to release 1.0."""
+    state = storage.view.state
+    rows = filter(None, map(state.nodes.get, volume.nodes))
+    is_known = all(row.facts.schema >= levels.RELEASE_1_1 for row in rows)
+    return replace(volume, has_generations=is_known and levels.has(state, levels.RELEASE_1_1))
+
+
 def with_proposal(storage: Storage, volume: ReplicatedVolume) -> ReplicatedVolume | None:
     """Return the record that the writer has asked for; None if it asks for nothing valid."""
     report = storage.report(volume, volume.writer)
@@ -189,6 +218,7 @@ def with_proposal(storage: Storage, volume: ReplicatedVolume) -> ReplicatedVolum
         return None
     in_sync = tuple(node for node in volume.nodes if node in members)
     volume = replace(volume, in_sync=in_sync, formatted=volume.formatted or asked.formatted)
+    volume = replace(volume, generation=asked.generation or volume.generation)
     if asked.released and volume.next_writer in members:
         return with_writer(volume, volume.next_writer)
     return volume
@@ -328,9 +358,26 @@ def why_unavailable(storage: Storage, volume: ReplicatedVolume) -> str:
         return f"node {writer} {fault}; failover is manual: {promote}"
     if any(node in volume.in_sync for node in others):
         return f"node {writer} {fault}"
-    stale = [storage.name(node) for node in others if node in volume.stale_since]
-    advice = f"; {promote.replace('NODE', stale[0])} uses a stale copy" if stale else ""
+    advice = _advice(storage, volume, [node for node in others if node in volume.stale_since])
     return f"node {writer} {fault}, and no other node that is up has a copy in sync{advice}"
+
+
+def _advice(storage: Storage, volume: ReplicatedVolume, stale: list[NodeId]) -> str:
+    """What an operator may do about a volume whose copies in sync are all away or outdated."""
+    outdated = [node for node in volume.nodes if storage.is_outdated(volume, node)]
+    nodes = list(dict.fromkeys((*stale, *outdated)))
+    consistent = [node for node in nodes if not storage.is_inconsistent(volume, node)]
+    if not consistent:
+        mixed = " and ".join(map(storage.name, nodes))
+        return f"; the copy on {mixed} was catching up, and is inconsistent" if nodes else ""
+    if len(consistent) > 1 and outdated:
+        names = " or ".join(map(storage.name, consistent))
+        return f"; choose {names} with `swarmlet volume promote {volume.name} NODE`"
+    node, kind = (
+        storage.name(consistent[0]),
+        "the outdated" if consistent[0] in outdated else "a stale",
+    )
+    return f"; `swarmlet volume promote {volume.name} {node}` uses {kind} copy"
 
 
 def refusals(
@@ -354,4 +401,6 @@ def state_of_copy(storage: Storage, volume: ReplicatedVolume, node: NodeId) -> s
         return "in sync"
     report = storage.report(volume, volume.writer)
     percent = report.progress.get(node) if report else None
-    return "out of sync" if percent is None else f"catching up, {percent}%"
+    if percent is not None:
+        return f"catching up, {percent}%"
+    return "inconsistent" if storage.is_inconsistent(volume, node) else "out of sync"

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
 
 from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.fields.errors import SpecError
@@ -191,11 +193,17 @@ def move(view: View, draft: Draft, name: str, node: NodeId) -> str:
     return name
 
 
-def loss_of_promotion(view: View, volume: ReplicatedVolume, node: NodeId) -> tuple[str, float]:
-    """Say what is lost if the copy on *node* is used, and since when; 0.0 if that is not known.
+class Loss(NamedTuple):
+    """What is given up if a copy is promoted."""
 
-    Raises BadRequest if that copy cannot be promoted, or need not be.
-    """
+    text: str  # "" for nothing
+    since: float = 0.0  # 0.0 if that is not known
+    #: The copy mixes old and new blocks, which the volume never had together.
+    is_inconsistent: bool = False
+
+
+def loss_of_promotion(view: View, volume: ReplicatedVolume, node: NodeId) -> Loss:
+    """Raises BadRequest if the copy on *node* cannot be promoted, or need not be."""
     storage, name = Storage(view), volume.name
     own, writer = storage.name(node), storage.name(volume.writer)
     is_in_doubt = storage.is_in_doubt(volume)
@@ -203,32 +211,51 @@ def loss_of_promotion(view: View, volume: ReplicatedVolume, node: NodeId) -> tup
         raise BadRequest(
             f"volume {name} works on node {writer}; `swarmlet volume move` moves it without a loss"
         )
-    if not storage.is_usable(volume, node):
+    is_outdated = storage.is_outdated(volume, node)
+    if not (is_outdated or storage.is_usable(volume, node)):
         why = storage.error(volume, node) or "it is down, or its copy is missing or half built"
         raise BadRequest(f"node {own} has no usable copy of volume {name} ({why})")
     if node in volume.discarded:
         raise BadRequest(f"the copy of volume {name} on node {own} is being deleted")
+    loss = partial(Loss, is_inconsistent=storage.is_inconsistent(volume, node))
     if is_in_doubt:
         epochs = {one: storage.report(volume, one) for one in storage.holders(volume)}
         newest = max(epochs, key=lambda one: (getattr(epochs[one], "epoch", 0), one == node))
         hint = f"; node {storage.name(newest)} has seen a later writer" if newest != node else ""
-        return f"whatever was written to other copies and not to that on node {own}{hint}", 0.0
-    if node in volume.in_sync:
+        return loss(f"whatever was written to other copies and not to that on node {own}{hint}")
+    if node in volume.in_sync and not is_outdated:
         alone = f"whatever node {writer} has written while it could not reach node {own}"
-        return alone if volume.manual_failover else "", 0.0
+        return loss(alone if volume.manual_failover else "")
     if better := [one for one in volume.in_sync if storage.is_usable(volume, one)]:
         raise BadRequest(f"node {storage.name(better[0])} has a copy that is in sync: use that")
+    if is_outdated:
+        return loss(f"all that was written after the disk image of node {own} was taken")
+    if node in volume.stale_since and storage.is_outdated(volume, volume.writer):
+        return loss(f"whatever was written to the copy on node {writer} and not to this one")
     if node in volume.stale_since:
-        return f"all that was written after node {own} fell behind", volume.stale_since[node]
+        return loss(f"all that was written after node {own} fell behind", volume.stale_since[node])
     if node in volume.nodes:
         raise BadRequest(f"the copy of volume {name} on node {own} was never complete")
-    return f"all that was written after node {own} last took part in the volume", 0.0
+    return loss(f"all that was written after node {own} last took part in the volume")
 
 
-def promote(view: View, draft: Draft, name: str, node: NodeId) -> str:
-    """Make the copy on *node* the only one that counts. The others are overwritten from it."""
+def inconsistent(view: View, volume: ReplicatedVolume, node: NodeId) -> Conflicting:
+    return Conflicting(
+        f"the copy on node {Storage(view).name(node)} is inconsistent: it was catching up, so it "
+        f"mixes old and new blocks, and files and databases in it may be corrupt. Bring back "
+        f"another copy of volume {volume.name}, or restore a backup. To use it anyway, add --force "
+        "and --allow-inconsistent"
+    )
+
+
+def promote(
+    view: View, draft: Draft, name: str, node: NodeId, *, takes_inconsistent: bool = False
+) -> str:
+    """Make the copy on *node* the only one that counts. The others are rebuilt from it."""
     volume, storage, cluster = find(view.state, name), Storage(view), view.state.cluster
-    loss_of_promotion(view, volume, node)
+    loss = loss_of_promotion(view, volume, node)
+    if loss.is_inconsistent and not takes_inconsistent:
+        raise inconsistent(view, volume, node)
     reports = filter(None, (storage.report(volume, one) for one in storage.holders(volume)))
     epoch = max(volume.epoch, *(report.epoch for report in reports))
     epoch += EPOCH_GAP * storage.is_in_doubt(volume)
@@ -240,8 +267,21 @@ def promote(view: View, draft: Draft, name: str, node: NodeId) -> str:
         formatted=volume.formatted or storage.is_in_doubt(volume),
         cluster_epoch=cluster.epoch if cluster is not None else 0,
     )
+    if loss.text and levels.has(view.state, levels.RELEASE_1_1):
+        forced = replace(
+            forced,
+            generation=(0, 0, 0),
+            forced_epoch=forced.epoch,
+            displaced=tuple(one for one in forced.nodes if _may_be_whole(storage, volume, one)),
+            inconsistent_epoch=forced.epoch if loss.is_inconsistent else 0,
+        )
     store(view, draft, volume, forced)
     return name
+
+
+def _may_be_whole(storage: Storage, volume: ReplicatedVolume, node: NodeId) -> bool:
+    report = storage.report(volume, node)
+    return node in (*volume.in_sync, *volume.stale_since) or bool(report and report.is_whole)
 
 
 # The volumes of a service that is created or changed.

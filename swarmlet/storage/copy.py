@@ -42,7 +42,7 @@ ZEROS, DAMAGED = bytes(DIGEST_BYTES), b"\xff" * DIGEST_BYTES
 TIDY_BLOCKS_MAX = TIDY_REGIONS_MAX = 64
 #: How many damaged blocks are remembered, and how many across a restart. Others are found again.
 DAMAGED_MAX, DAMAGED_STORED_MAX = 4096, 100
-#: The count of repaired blocks begins anew after so long without another.
+#: The count of repaired blocks is reset after so long without another.
 REPAIRED_SECONDS = 7 * 86400.0
 #: In place of a checksum.
 UNKNOWN = 0xFFFFFFFF
@@ -89,8 +89,8 @@ class Header:
     scrubbed_at: float = 0.0
     # Release 1.0 ignores the rest, and may leave it out of date. So what would mislead later is
     # stored only with Copy.has_generations.
-    #: It was written to in a catch-up that has not ended. Unless it is in sync, it is then no state
-    #: that the volume ever had.
+    #: It was written to in a catch-up that has not ended. Unless it is in sync, it then holds a
+    #: state that the volume never had.
     is_inconsistent: bool = False
     history: History = History()
     #: A generation that it should have and lacks, until it has caught up.

@@ -363,7 +363,7 @@ class Writer:
     def _begin(self, node: str, remote: Remote, welcome: Welcome) -> None:
         copy = self._copy
         if missing := self._missing_from(welcome):
-            copy.store(missing=missing)  # so this is no writer any more
+            copy.store(missing=missing)  # so the Member stops writing
             return
         if welcome.size > copy.size:  # an earlier writer's growth reached it, but not this copy
             if welcome.size > self._record.size:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import shutil
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from swarmlet.agent.storage import displaced
 from swarmlet.agent.storage.reports import MountFacts, report_copy
 from swarmlet.engine.volumes.mounts import mount_volumes
 from swarmlet.engine.volumes.replicated import Mounted
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.model import NodeId, ReplicatedVolume
+from swarmlet.model.replicatedvolumes import FileSystemReport
 from swarmlet.storage.control import CopyStatus, Proposal, State
 from swarmlet.util.unusable import BadVolume
 
@@ -54,6 +57,40 @@ def test_an_empty_copy_is_a_fault_only_if_it_should_have_data() -> None:
     assert not report_copy(B, replace(RECORD, in_sync=(A,)), empty, MountFacts()).error
     assert not report_copy(B, replace(RECORD, formatted=False), empty, MountFacts()).error
     assert not report_copy(A, RECORD, replace(WRITING, error="cannot grow"), MountFacts()).error
+
+
+def test_an_outdated_copy_is_a_fault_only_while_it_is_listed_as_in_sync() -> None:
+    outdated = replace(WRITING, state=State.OUTDATED)
+    assert "older disk image" in report_copy(B, RECORD, outdated, MountFacts()).error
+    report = report_copy(B, replace(RECORD, in_sync=(A,)), outdated, MountFacts())
+    assert (report.error, report.is_outdated, report.is_whole) == ("", True, True)
+
+
+def test_a_copy_without_room_to_grow_is_a_failed_growth() -> None:
+    facts = MountFacts(file_system=FileSystemReport(size=1))
+    report = report_copy(A, replace(RECORD, size=2), replace(WRITING, error="full"), facts)
+    assert report.file_system == FileSystemReport(size=1, failed_size=2, growth_error="full")
+
+
+def test_a_displaced_copy_is_kept_once_and_while_there_is_room(tmp_path: Path) -> None:
+    copies, record = displaced.DisplacedCopies(tmp_path), replace(RECORD, forced_epoch=2)
+    data, too_much = tmp_path / "v/data", 2 * shutil.disk_usage(tmp_path).total
+
+    def displace(contents: str, volume: ReplicatedVolume) -> list[str]:
+        data.parent.mkdir(exist_ok=True)
+        data.write_text(contents)
+        copies.keep(volume, [volume])
+        copies.prune((), [volume])
+        return [Path(place, "data").read_text() for place in copies.kept]
+
+    assert displace("old", replace(record, size=too_much)) == []
+    assert data.exists()
+    assert displace("old", record) == displace("half built", record) == ["old"]
+    copies.prune((), [replace(record, size=too_much)])
+    assert (copies.kept, [one.name for one in tmp_path.iterdir()]) == ({}, ["v"])
+    assert displace("again", record) == ["again"]
+    copies.prune(("v",), [])
+    assert not list(tmp_path.iterdir())
 
 
 def test_a_mount_of_an_earlier_epoch_or_before_the_format_is_given_to_nobody(

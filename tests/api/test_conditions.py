@@ -12,6 +12,7 @@ from swarmlet.api.backend import FloatingIpState, LocalState, LocalStatus, Membe
 from swarmlet.api.monitoring.conditions import KINDS, assess
 from swarmlet.api.monitoring.routes import write_status
 from swarmlet.api.monitoring.site import Condition, Severity, Site
+from swarmlet.api.monitoring.volumes import volume_conditions
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.cli.status import SHOWN_MAX, describe
 from swarmlet.cluster.session import HeldPort, HostView
@@ -41,7 +42,7 @@ from swarmlet.model import (
     UpdateStatus,
 )
 from swarmlet.model.objects import HostCertificate, Roots
-from swarmlet.model.replicatedvolumes import CopyReport, StorageReport
+from swarmlet.model.replicatedvolumes import CopyReport, FileSystemReport, StorageReport
 from tests.manager.test_hostconflicts import published
 from tests.manager.world import GIB, World, service_spec, with_task
 from tests.pages import DOCS
@@ -308,6 +309,41 @@ def test_a_job_that_misses_a_run() -> None:
     world.complete(world.running(job)[0].id)
     world.tick(120)
     assert found(world) == {}
+
+
+def test_what_the_nodes_find_in_a_replicated_volume() -> None:
+    world = managers(of=5)
+    writer, replica = nodes = NodeId("n4"), NodeId("n5")
+    volume = ReplicatedVolume(id="v", name="db", size=GIB, copies=2, formatted=True)
+    world.write(replace(volume, nodes=nodes, in_sync=nodes, writer=writer))
+
+    def causes(node: NodeId, displaced: Any = frozendict(), **facts: Any) -> dict[str, str]:
+        report = StorageReport(copies=(CopyReport(volume="v", **facts),), displaced=displaced)
+        conditions = volume_conditions(replace(world.view, storage={node: report}))
+        return {
+            one.kind: f"{one.severity.name} {one.cause}"
+            for one in conditions
+            if one.kind != "volume-degraded"
+        }
+
+    half = FileSystemReport(size=GIB // 2, space_percent=89, inode_percent=89)
+    assert causes(writer, file_system=half) == {}
+    assert (
+        "100% of it is"
+        in causes(writer, file_system=replace(half, space_percent=100))["volume-full"]
+    )
+    assert "inodes" in causes(writer, file_system=replace(half, inode_percent=90))["volume-full"]
+    failed = replace(half, failed_size=GIB, growth_error="no reason")
+    assert causes(writer, file_system=failed) == {
+        "volume-growth": "WARNING it cannot grow to 1g on node n4: no reason"
+    }
+    assert causes(replica, repaired_blocks=2) == {
+        "volume-damaged": "WARNING 2 blocks on node n5 had to be repaired"
+    }
+    assert causes(writer, damaged_blocks=1) == {
+        "volume-damaged": "CRITICAL 1 block on node n4 cannot be read"
+    }
+    assert "/kept on node n5" in causes(replica, {"/kept": "v"})["volume-displaced"]
 
 
 def test_a_replicated_volume_that_fills_up_and_loses_its_copies() -> None:

@@ -8,10 +8,10 @@ import pytest
 
 from swarmlet.cluster.state import Draft
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager import volumeconversions, volumemoves, volumerequests
+from swarmlet.manager import levels, volumeconversions, volumemoves, volumerequests
 from swarmlet.manager.errors import BadRequest, Conflicting
 from swarmlet.manager.replication import by_name
-from swarmlet.manager.volumecopies import REBUILD_AFTER
+from swarmlet.manager.volumecopies import REBUILD_AFTER, Storage, why_unavailable
 from swarmlet.manager.volumeoptions import read_replication
 from swarmlet.model import (
     Availability,
@@ -42,7 +42,7 @@ class Swarm(Site):
         self.epochs = {}
         self.written = {}  # the writes that were acknowledged, by the volume's id
         self.free, self.errors, self.mute = {}, {}, set()
-        self.half_built = set()  # nodes
+        self.half_built, self.inconsistent, self.outdated = set(), set(), set()  # nodes
         self.unmounted, self.with_plain_volume = set(), set()  # nodes
         self.has_containers = False  # the writer has standalone ones
         self.is_slow = False  # no copy catches up
@@ -68,7 +68,14 @@ class Swarm(Site):
         report = CopyReport(
             volume=volume.id, epoch=self.epochs[key], error=self.errors.get(node, "")
         )
-        report = replace(report, is_whole=node not in self.half_built)
+        report = replace(
+            report,
+            is_whole=node not in self.half_built,
+            is_inconsistent=node in self.inconsistent,
+            is_outdated=node in self.outdated,
+        )
+        if report.is_outdated and node in volume.in_sync and volume.epoch != volume.forced_epoch:
+            report = replace(report, error="it is outdated")
         report = replace(report, is_name_taken=node in self.with_plain_volume)
         if node != volume.writer or report.error or report.epoch > volume.epoch:
             return report
@@ -172,6 +179,62 @@ def test_a_stale_copy_is_used_only_at_an_operators_word():
     swarm.written["id-data"] = swarm.copies["n2", "id-data"]
     swarm.ask(volumerequests.promote, "data", "n2")
     assert swarm.nodes_of(db) == ["n2"]
+
+
+def test_a_copy_that_was_catching_up_needs_a_word_of_its_own_and_displaces_the_other() -> None:
+    swarm, db = database()
+    swarm.lose("n2")
+    swarm.tick(5)
+    swarm.lose("n1")
+    swarm.inconsistent.add("n2")
+    swarm.find_again("n2")
+    swarm.tick(10)
+    assert "the copy on n2 was catching up, and is inconsistent" in swarm.why()
+    with pytest.raises(Conflicting, match="--allow-inconsistent"):
+        swarm.ask(volumerequests.promote, "data", "n2")
+    swarm.written["id-data"] = swarm.copies["n2", "id-data"]
+    swarm.ask(volumerequests.promote, "data", "n2", takes_inconsistent=True)
+    volume = swarm.volume()
+    assert (swarm.nodes_of(db), volume.displaced) == (["n2"], ("n1",))
+    assert volume.forced_epoch == volume.inconsistent_epoch == volume.epoch
+    swarm.find_again("n1")
+    swarm.tick(5)
+    assert swarm.volume().displaced == ()
+
+
+def test_a_copy_in_sync_takes_over_though_it_was_being_compared() -> None:
+    swarm, db = database()
+    swarm.inconsistent.add("n2")
+    swarm.lose("n1")
+    swarm.tick(10)
+    assert (swarm.nodes_of(db), swarm.volume().displaced) == (["n2"], ())
+
+
+def test_an_outdated_writer_gives_way_or_else_waits_for_an_operator() -> None:
+    swarm, db = database()
+    swarm.outdated.add("n1")
+    swarm.tick(10)
+    assert swarm.nodes_of(db) == ["n2"]
+
+    swarm, db = database(copies="1")
+    swarm.write(replace(swarm.volume(), generation=(1, 5, 9)))
+    swarm.outdated.add("n1")
+    swarm.tick(10)
+    assert "`swarmlet volume promote data n1` uses the outdated copy" in why_unavailable(
+        Storage(swarm.view), swarm.volume()
+    )
+    assert "disk image" in volumerequests.loss_of_promotion(swarm.view, swarm.volume(), "n1").text
+    swarm.ask(volumerequests.promote, "data", "n1")
+    assert (swarm.nodes_of(db), swarm.volume().generation) == (["n1"], (0, 0, 0))
+
+
+def test_generations_wait_until_no_node_of_the_volume_can_be_rolled_back() -> None:
+    swarm, _ = database()
+    for schema, has_generations in (levels.RELEASE_1_0, False), (levels.RELEASE_1_1, True):
+        node = swarm.state.nodes["n2"]
+        swarm.write(replace(node, facts=replace(node.facts, schema=schema)))
+        swarm.tick(2)
+        assert swarm.volume().has_generations == has_generations
 
 
 def test_a_copy_that_is_empty_again_is_not_promoted_whatever_the_record_says():

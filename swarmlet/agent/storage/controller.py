@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from swarmlet.agent.storage.client import StorageClient, storage_process
+from swarmlet.agent.storage.displaced import DISPLACED, DisplacedCopies
 from swarmlet.agent.storage.reports import MountFacts, report_copy
 from swarmlet.agent.storage.writer import KEPT, Writer
 from swarmlet.cluster.assignment import Assignment
@@ -69,6 +70,9 @@ class StorageController:
         self._client = StorageClient(self._run_dir, changed.ring)
         self._writers: dict[str, Writer] = {}
         self._on_disk = set(os.listdir(self._folder)) if self._folder.is_dir() else set()
+        self._on_disk.discard(DISPLACED)
+        self.displaced = DisplacedCopies(self._folder)
+        self._set_aside: dict[str, int] = {}  # the forced epoch for which that was last done
         self._deleting: set[str] = set()
         self._logged: dict[str, object] = {}
         self._is_closing = False
@@ -133,7 +137,8 @@ class StorageController:
         nursery.start_soon(run)
 
     def _desired(self) -> Desired | None:
-        if not (held := [record for record in self._held() if record.id not in self._closed]):
+        held = [one for one in self._held() if one.id not in self._closed]
+        if not (held := [one for one in held if not self._is_displaced(one)]):
             return None
         # Such a replica closes its copy in a moment, and no flush need wait for it then.
         leaving = {node for one in held if one.writer not in one.leaving for node in one.leaving}
@@ -241,15 +246,46 @@ class StorageController:
                 release = partial(self._volumes.release, name, id_)
                 is_done &= not is_named and await trio.to_thread.run_sync(release)
                 self._table.changed.ring()
+        for record in filter(self._is_displaced, list(self._table.by_id.values())):
+            is_done &= record.id not in mounted and await self._displace(record)
+        is_done &= await self._prune_displaced()
         for id_ in sorted(self._on_disk):
             if (record := self._table.by_id.get(id_)) and self._node in record.discarded:
                 is_done &= id_ not in mounted and await self._delete(record)
         return is_done
 
-    async def _delete(self, record: ReplicatedVolume) -> bool:
+    def _is_closed(self, id_: str) -> bool:
         client = self._client
-        is_closed = client.is_stopped or (client.status and record.id not in client.copies)
-        if not is_closed or record in self._held():
+        return client.is_stopped or (client.status is not None and id_ not in client.copies)
+
+    def _is_displaced(self, record: ReplicatedVolume) -> bool:
+        """Whether the copy has to be set aside before it is overwritten or deleted."""
+        is_done = self._set_aside.get(record.id) == record.forced_epoch
+        return self._node in record.displaced and not is_done
+
+    async def _displace(self, record: ReplicatedVolume) -> bool:
+        if not self._is_closed(record.id):
+            return False
+        try:
+            await trio.to_thread.run_sync(self.displaced.keep, record, self._held())
+        except OSError as exc:
+            logger.warning("displaced copy not kept name=%s reason=%s", record.name, exc)
+        self._set_aside[record.id] = record.forced_epoch
+        self._changed.ring()
+        return True
+
+    async def _prune_displaced(self) -> bool:
+        """Return whether none is left. The disk may fill up at any time."""
+        before = self.displaced.kept
+        removed = {id_ for id_, record in self._table.by_id.items() if record.removed}
+        with suppress(OSError):
+            await run_long(partial(self.displaced.prune, removed, self._held()))
+        if self.displaced.kept != before:
+            self._report()
+        return not self.displaced.kept
+
+    async def _delete(self, record: ReplicatedVolume) -> bool:
+        if not self._is_closed(record.id) or record in self._held() or self._is_displaced(record):
             return False
         self._deleting.add(record.id)
         try:
@@ -358,4 +394,7 @@ def _record_of(volume: ReplicatedVolume) -> Record:
         in_sync=volume.in_sync,
         formatted=volume.formatted,
         manual_failover=volume.manual_failover,
+        has_generations=volume.has_generations,
+        generation=volume.generation,
+        forced_epoch=volume.forced_epoch,
     )

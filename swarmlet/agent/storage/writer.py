@@ -7,19 +7,21 @@ import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 import trio
 
 from swarmlet.agent.storage.client import StorageClient
-from swarmlet.agent.storage.reports import MountFacts
+from swarmlet.agent.storage.reports import OUTDATED, MountFacts
 from swarmlet.engine.errors import Conflict
 from swarmlet.engine.executor import Executor
 from swarmlet.engine.volumes import diskhelper
 from swarmlet.engine.volumes.disks import DamagedFileSystem, Disk, folder_in, read_mounts
 from swarmlet.engine.volumes.replicated import Mounted, Obstacle, rounded
 from swarmlet.model import NodeId, ReplicatedVolume
+from swarmlet.model.replicatedvolumes import FileSystemReport
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.mounttable import Line
 from swarmlet.storage.control import CopyStatus, Serve, State
@@ -62,6 +64,7 @@ class Writer:
         self._name = ""  # at whose directory the data is shown
         self._formatted_in = 0
         self._used_bytes: int | None = None
+        self._file_system: FileSystemReport | None = None
         self._error, self._failed_at = "", -math.inf
         self._is_closing = False
         self._snapshots = trio.Lock()
@@ -77,6 +80,7 @@ class Writer:
             is_unmounted=self._disk is None,
             in_use=self._is_in_use(),
             used_bytes=self._used_bytes,
+            file_system=self._file_system,
             error=self._error if trio.current_time() < self._failed_at + ERROR_SECONDS else "",
         )
 
@@ -127,6 +131,8 @@ class Writer:
                 return None
             case State.FENCED:
                 return Obstacle("has been taken over by another node")
+            case State.OUTDATED:
+                return Obstacle(f"has no usable copy on this node: {OUTDATED}")
             case State.EMPTY | State.FAILED:
                 return Obstacle(f"has no usable copy on this node: {status.error or 'it is empty'}")
         return Obstacle("waits for its other copies, or for a manager to drop them", is_brief=True)
@@ -176,8 +182,8 @@ class Writer:
         if record is None or record.epoch != disk.epoch:
             return "it was removed, or another node has taken it over"
         if status is not None and status.is_broken:
-            is_fenced = status.state is State.FENCED
-            return "another node has taken it over" if is_fenced else status.error or "it failed"
+            reasons = {State.FENCED: "another node has taken it over", State.OUTDATED: OUTDATED}
+            return reasons.get(status.state) or status.error or "it failed"
         if status is not None and not status.is_served and KEPT + self._id not in self._store.files:
             return "the daemon, the zygote and the storage process have all ended"
         return ""
@@ -190,8 +196,8 @@ class Writer:
     async def _use(self, disk: Disk) -> str:
         """Return "" once the volume is flushed for the next writer, or else why it is unusable."""
         await self._mount(disk)
-        looked_at, trimmed_at, grow_at = -math.inf, trio.current_time(), 0.0
-        size, written = 0, None
+        looked_at, trimmed_at, grow_at = -math.inf, trio.current_time(), math.inf
+        tried, written = 0, None  # the size of the last growth
         while record := self._record():
             rung, now = self._changed.rung, trio.current_time()
             if self._is_closing or record.next_writer:
@@ -208,15 +214,13 @@ class Writer:
                 self._measure(disk)
                 written = _sectors_written(mount) if written is None else written
                 if now >= trimmed_at + TRIM_EVERY and written != _sectors_written(mount):
-                    await self._try("trimmed", disk.trim)
+                    await self._trim(disk)
                     trimmed_at, written = now, _sectors_written(mount)
             clash = await self._show_as(disk, record)
             self._note(clash or self._obstacle(disk.epoch) or Mounted(self._name, disk.epoch))
-            if (status := self._status()) and status.size > size and now >= grow_at:
-                if await self._try("grown", disk.grow):
-                    size = status.size
-                else:
-                    grow_at = now + RETRY_LATE
+            if (status := self._status()) and (status.size > tried or now >= grow_at):
+                tried = status.size
+                grow_at = math.inf if await self._grow(disk, tried) else now + RETRY_LATE
             await self._wait(
                 LOOK_AT_USERS if self._name != record.name and not clash else LOOK_EVERY, rung
             )
@@ -225,7 +229,8 @@ class Writer:
     async def _mount(self, disk: Disk) -> None:
         while record := self._record():
             try:
-                await disk.mount("old" if record.formatted else "new")
+                mode = "suspect" if record.inconsistent_epoch == record.epoch else "old"
+                await disk.mount(mode if record.formatted else "new")
             except DamagedFileSystem as damage:
                 # Every copy has the same damage, so another writer would not help.
                 repair = f"flock {disk.folder / diskhelper.LOCK} e2fsck -f {disk.file}"
@@ -243,20 +248,42 @@ class Writer:
         mount = disk.file_system(mounts)
         if mount is None or {"ro", "emergency_ro", "shutdown"} & set(mount.fs_options.split(",")):
             return None
+        if disk.has_new_errors(mount):
+            return None
         return mount if disk.is_open(mounts) and (disk.binds(mounts) or not self._name) else None
 
     def _measure(self, disk: Disk) -> None:
         found = os.statvfs(disk.place)  # ext4 answers from memory
         self._used_bytes = rounded((found.f_blocks - found.f_bfree) * found.f_frsize)
+        self._file_system = replace(
+            self._file_system or FileSystemReport(),
+            space_percent=_per_cent(found.f_blocks - found.f_bfree, found.f_bavail),
+            inode_percent=_per_cent(found.f_files - found.f_ffree, found.f_favail),
+        )
         self._report()
 
-    async def _try(self, what: str, work: Callable[[], Awaitable[None]]) -> bool:
+    async def _grow(self, disk: Disk, size: int) -> bool:
+        """Let the file system fill *size*, and report whether it does."""
+        known = self._file_system or FileSystemReport()
         try:
-            await work()
+            await disk.grow()
         except OSError as exc:
-            logger.warning("volume not %s name=%s reason=%s", what, self._name, exc)
-            return False
-        return True
+            if known.failed_size != size:
+                logger.warning("volume not grown name=%s reason=%s", self._name, exc)
+            known = replace(known, failed_size=size, growth_error=str(exc))
+            with suppress(OSError):
+                known = replace(known, size=await disk.size())
+        else:
+            known = replace(known, size=size, failed_size=0, growth_error="")
+        self._file_system = known
+        self._measure(disk)
+        return not known.failed_size
+
+    async def _trim(self, disk: Disk) -> None:
+        try:
+            await disk.trim()
+        except OSError as exc:
+            logger.warning("volume not trimmed name=%s reason=%s", self._name, exc)
 
     async def _show_as(self, disk: Disk, record: ReplicatedVolume) -> Obstacle | None:
         """Bind the data at the directory of the record's name, once the old name has no users."""
@@ -285,7 +312,7 @@ class Writer:
 
     async def _remove(self, disk: Disk, request: Serve, reason: str) -> None:
         self._note(Obstacle("is being mounted", is_brief=True))
-        self._formatted_in, self._used_bytes = 0, None
+        self._formatted_in, self._used_bytes, self._file_system = 0, None, None
         if reason:
             logger.warning("volume lost name=%s reason=%s", self._name or self._id, reason)
         disk.abort()
@@ -340,6 +367,11 @@ class Writer:
                 await self._changed.wait()
             return
         raise Conflict("the storage process has not taken a snapshot: try again")
+
+
+def _per_cent(used: int, available: int) -> int:
+    """As df(1) counts: what ext4 keeps for itself is neither."""
+    return 100 * used // max(1, used + available)
 
 
 def _sectors_written(mount: Line) -> int:

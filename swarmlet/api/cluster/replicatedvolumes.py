@@ -2,9 +2,10 @@
 
 GET, POST                the list; create one as with Docker's /volumes/create, near `node`
 GET, DELETE .../NAME     one volume, with the health of its copies in `Status`
-POST .../NAME/update     `copies`, `size`, `failover`
+POST .../NAME/update     `copies`, `size`, `failover`; it waits for the file system to grow
 POST .../NAME/move       to `node`; without one the move is cancelled
-POST .../NAME/promote    the copy on `node`; without `force` only if nothing is lost
+POST .../NAME/promote    the copy on `node`; without `force` only if nothing is lost, and
+                         without `inconsistent` only if it was not catching up
 POST .../NAME/hold       stop its tasks for `holder`; without one, let them run again
 POST .../NAME/replace    give this name to the volume `copy`
 
@@ -30,7 +31,7 @@ from swarmlet.api.http.rights import Right
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
-from swarmlet.manager import volumecopies, volumeoptions, volumerequests
+from swarmlet.manager import levels, volumecopies, volumeoptions, volumerequests
 from swarmlet.manager.bindings import Bindings, bound_replicas
 from swarmlet.manager.changes import new_id
 from swarmlet.manager.failover import next_task, why_no_takeover
@@ -39,11 +40,14 @@ from swarmlet.manager.view import View, is_wanted
 from swarmlet.manager.volumecopies import NO_NODE, Storage
 from swarmlet.model import NodeId, ReplicatedVolume, Service, Table
 from swarmlet.model.backups import saved_at
+from swarmlet.model.replicatedvolumes import CopyReport, FileSystemReport, write_size
 
 #: Seconds that a removal waits for the tasks of removed services, and for the writer's next report.
 STOPPING_SECONDS, REPORT_SECONDS = 30.0, 3.0
 #: Seconds for which a new leader, or one with a new node, waits to hear of the nodes' disks.
 DISKS_SECONDS = 5.0
+#: Seconds for which an update waits for the file system to grow, and between two looks at that.
+GROWTH_SECONDS, GROWTH_LOOK = 30.0, 0.1
 
 
 def describe(storage: Storage, volume: ReplicatedVolume) -> dict[str, Any]:
@@ -57,17 +61,29 @@ def describe(storage: Storage, volume: ReplicatedVolume) -> dict[str, Any]:
             "Node": storage.name(node),
             "State": volumecopies.state_of_copy(storage, volume, node),
             "Progress": report.progress.get(node) if report else None,
+            "DamagedBlocks": own.damaged_blocks,
+            "RepairedBlocks": own.repaired_blocks,
         }
         for node in sorted(volume.nodes, key=lambda node: node != volume.writer)
+        for own in [storage.report(volume, node) or CopyReport(volume=volume.id)]
     ]
+    displaced = [
+        {"NodeID": node, "Node": storage.name(node), "Directory": directory}
+        for node, directory in storage.displaced.get(volume.id, ())
+    ]
+    found, growth_error = _file_system(storage, volume), _growth_error(storage, volume)
     status = {
         "Health": health,
-        "Message": message,
+        "Message": "; ".join(filter(None, (message, growth_error))),
         "NodeID": volume.writer,
         "Node": storage.name(volume.writer),
         "Copies": copies,
-        "Size": volume.size,
+        "Displaced": displaced,
+        "Size": (found and found.size) or volume.size,
+        "GrowthError": growth_error,
         "Used": report.used_bytes if report else None,
+        "SpacePercent": found.space_percent if found else None,
+        "InodePercent": found.inode_percent if found else None,
         "Formatted": volume.formatted,
         "InUse": volumerequests.is_in_use(view, volume),
         "Tasks": [task.id for task in volumerequests.tasks_of(view, volume.name) if task.node],
@@ -77,6 +93,19 @@ def describe(storage: Storage, volume: ReplicatedVolume) -> dict[str, Any]:
         "LastBackup": timestamp(saved) if saved > volume.created_at else None,
     }
     return {**write_replicated(volume), "Status": status}
+
+
+def _file_system(storage: Storage, volume: ReplicatedVolume) -> FileSystemReport | None:
+    report = storage.report(volume, volume.writer)
+    return report.file_system if report else None
+
+
+def _growth_error(storage: Storage, volume: ReplicatedVolume) -> str:
+    found = _file_system(storage, volume)
+    if found is None or found.failed_size != volume.size:
+        return ""
+    writer = storage.name(volume.writer)
+    return f"it cannot grow to {write_size(volume.size)} on node {writer}: {found.growth_error}"
 
 
 def _health(storage: Storage, volume: ReplicatedVolume, services: list[Service]) -> tuple[str, str]:
@@ -205,7 +234,29 @@ async def update(call: Call) -> Answer:
         manual_failover=volumeoptions.read_failover(failover) if failover else None,
     )
     await call.control.change(request)
-    return await inspect(call)
+    warnings = await _wait_for_growth(call) if size else []
+    view = call.view
+    volume = describe(Storage(view), volumerequests.find(view.state, _name(call)))
+    return json_response({**volume, "Warnings": warnings or None})
+
+
+async def _wait_for_growth(call: Call) -> list[str]:
+    """Return warnings if that is still to come. Raises ApiError if it has failed."""
+    name = _name(call)
+    with trio.move_on_after(GROWTH_SECONDS):
+        while (volume := volumerequests.find(call.view.state, name)).writer:
+            storage = Storage(call.view)
+            if error := _growth_error(storage, volume):
+                raise ApiError(409, f"volume {name}: {error}. The node tries again every minute")
+            if reason := volumecopies.why_unavailable(storage, volume):
+                return [f"volume {name} grows when it is available again: {reason}"]
+            if (found := _file_system(storage, volume)) and found.size >= volume.size:
+                break
+            if call.view.state.nodes[volume.writer].facts.schema < levels.RELEASE_1_1 and not found:
+                return [f"node {storage.name(volume.writer)} does not report whether {name} grows"]
+            await trio.sleep(GROWTH_LOOK)
+        return []
+    return [f"volume {name} has not grown yet: see `swarmlet volume inspect {name}`"]
 
 
 async def move(call: Call) -> Answer:
@@ -218,18 +269,23 @@ async def promote(call: Call) -> Answer:
     name, node, view = _name(call), _node(call), call.view
     if not node:
         raise ApiError(400, "node: is missing")
-    loss, since = volumerequests.loss_of_promotion(
-        view, volumerequests.find(view.state, name), node
-    )
-    loss += f", at {timestamp(int(since))}" if since else ""
-    if loss and not call.request.query.flag("force"):
+    volume, query = volumerequests.find(view.state, name), call.request.query
+    loss = volumerequests.loss_of_promotion(view, volume, node)
+    lost = loss.text + (f", at {timestamp(int(loss.since))}" if loss.since else "")
+    is_forced, takes_inconsistent = query.flag("force"), query.flag("inconsistent")
+    if loss.is_inconsistent and not (is_forced and takes_inconsistent):
+        raise volumerequests.inconsistent(view, volume, node)
+    if lost and not is_forced:
         raise ApiError(
             409,
-            f"this would lose {loss}. The other copies are then overwritten when their nodes come "
-            "back. Add --force to accept that",
+            f"this would lose {lost}. The other copies are then rebuilt from this one, and "
+            "their nodes keep the old ones while they have space. Add --force to accept that",
         )
-    await call.control.change(partial(volumerequests.promote, name=name, node=node))
-    return json_response({"Lost": loss})
+    request = partial(
+        volumerequests.promote, name=name, node=node, takes_inconsistent=takes_inconsistent
+    )
+    await call.control.change(request)
+    return json_response({"Lost": lost})
 
 
 async def hold(call: Call) -> Answer:

@@ -4,6 +4,7 @@
     conditions.py   assess(site), the one function that decides, and most of its rules    (pure)
     workloads.py    its rules for services and jobs                                       (pure)
     stacks.py       its rules for the deployments of stacks                               (pure)
+    volumes.py      its rules for replicated volumes                                      (pure)
     ingress.py      its notes about routes and the swarm's CA for web sites               (pure)
     metrics.py      the conditions and other figures in Prometheus' format                (pure)
     routes.py       collects what is known, and serves the result

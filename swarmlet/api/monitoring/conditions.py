@@ -9,13 +9,13 @@ from collections.abc import Iterator
 from typing import Any
 
 from swarmlet.api.backend import NO_NODE, LocalState
-from swarmlet.api.cluster.replicatedvolumes import describe_all
 from swarmlet.api.convert.node import node_faults, node_name, node_state, write_manager, write_node
 from swarmlet.api.convert.quorum import quorum_risk, spare_managers
 from swarmlet.api.monitoring.data import data_conditions
 from swarmlet.api.monitoring.ingress import ingress_notes
 from swarmlet.api.monitoring.site import Condition, Severity, Site, duration
 from swarmlet.api.monitoring.stacks import stack_conditions
+from swarmlet.api.monitoring.volumes import volume_conditions
 from swarmlet.api.monitoring.workloads import workload_conditions
 from swarmlet.manager import autolock, certificates, encryption
 from swarmlet.manager.rootrotation import is_rotating
@@ -27,8 +27,6 @@ lazy from swarmlet.api.fleet.conditions import fleet_conditions
 NOTE, WARNING, CRITICAL = Severity
 #: Seconds before its end from which a certificate that nothing will renew is reported.
 CERTIFICATE_SECONDS = 14 * 86_400.0
-#: The share of a replicated volume that is used when it is reported as nearly full.
-VOLUME_FULL_SHARE = 0.9
 #: Attempts in a row after which a receiver of alerts is reported as failing.
 ALERT_ATTEMPTS = 3
 #: All kinds of conditions that a daemon finds.
@@ -40,7 +38,8 @@ KINDS = """
     node-tasks node-version port-taken proxy-down quorum-at-risk rollout-halted route-shared
     service-crash-loop service-replicas service-unbound service-update service-waiting site-silent
     site-unwell stack-deploying stack-drift stack-follow stack-followed stack-unfinished upgrade
-    upgrade-halted volume-degraded volume-full volume-replaced volume-split volume-unavailable
+    upgrade-halted volume-damaged volume-degraded volume-displaced volume-full volume-growth
+    volume-replaced volume-split volume-unavailable
 """.split()  # noqa: SIM905 (a list would take a line for each)
 _NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.
@@ -71,7 +70,7 @@ def assess(site: Site) -> list[Condition]:
         found += _nodes(site, view)
         found += _quorum(site, view)
         found += () if site.is_masked else _sealing(view)
-        found += _volumes(view)
+        found += volume_conditions(view)
         found += data_conditions(view)
         found += sorted(workload_conditions(view, is_masked=site.is_masked), key=lambda c: c.id)
         found += () if site.is_masked else stack_conditions(site, view)
@@ -216,20 +215,6 @@ def _sealing(view: View) -> Iterator[Condition]:
         summary = "a manager's disk opens on any machine, with all secrets"
         cause = "the disks are sealed only once somebody has been shown the recovery key"
         yield Condition("managers-unsealed", "", NOTE, summary, cause, "swarmlet unlock-key")
-
-
-def _volumes(view: View) -> Iterator[Condition]:
-    for volume in describe_all(view):
-        name, status = volume["Name"], volume["Status"]
-        health, used, size = status["Health"], status["Used"] or 0, status["Size"]
-        if health in ("degraded", "unavailable"):
-            severity = WARNING if health == "degraded" else CRITICAL
-            summary, command = f"volume {name} is {health}", f"swarmlet volume inspect {name}"
-            yield Condition(f"volume-{health}", name, severity, summary, status["Message"], command)
-        if used > VOLUME_FULL_SHARE * size:
-            summary, cause = f"volume {name} is nearly full", f"{used * 100 // size}% of it is used"
-            command = f"swarmlet volume update --size {2 * size >> 20}m {name}"
-            yield Condition("volume-full", name, WARNING, summary, cause, command)
 
 
 def _upgrade(view: View) -> Iterator[Condition]:
