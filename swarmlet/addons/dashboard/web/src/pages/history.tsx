@@ -18,6 +18,8 @@ const ACTIONS = {
   restart: ["restarted", RotateCw, "busy"],
   rollback: ["rolled back", Undo2, "warning"],
   remove: ["removed", Trash2, "critical"],
+  join: ["joined as", Plus, "good"],
+  leave: ["left as", Trash2, "warning"],
 } as const;
 const isRestart = ({ Action, Differences }: HistoryEntry) =>
   Action === "update" && Differences.length === 1 && Differences[0]?.Field.endsWith("ForceUpdate");
