@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import copy
+from dataclasses import replace
 
 import pytest
 
 from swarmlet.api.cluster.differences import DIFFERENCES_MAX
 from swarmlet.api.cluster.redaction import MASK
-from swarmlet.manager import history
+from swarmlet.cluster.state import SCHEMA, Draft
+from swarmlet.manager import history, webroots
 from swarmlet.model import Replicated, Table
 from swarmlet.util.codec import pack
 from tests.api.signedin import Gated
@@ -84,6 +86,18 @@ async def test_other_objects_are_recorded_without_what_is_secret(site):
         ("update", "user", "otto", {"Password": ("", MASK)}),
         ("update", "user", "otto", {"Tokens.ci": ("", "active")}),
     ]
+
+
+async def test_a_new_root_for_web_sites_is_recorded(site, api):
+    cluster = api.fake.cluster
+    draft = Draft(cluster.state)
+    draft.put(replace(cluster.state.cluster, level=SCHEMA))
+    draft.put(webroots.new_root(cluster.state))
+    cluster.commit(draft)
+    assert (await site.ask(site.anna, "POST", "/swarmlet/ingress/ca/rotate", {})).status == 204
+    found = {one["Name"]: differences(one) for one in await entries(site, "?limit=2")}
+    assert found["swarm-ca"] == {"Root": (MASK, MASK)}
+    assert "ValidUntil" in found["swarm-ca-previous"]
 
 
 async def test_a_rollback_goes_to_any_revision_that_is_kept(site, monkeypatch):

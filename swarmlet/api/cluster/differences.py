@@ -30,6 +30,7 @@ from swarmlet.model import (
     FollowedStack,
     HistoryEntry,
     Invitation,
+    IssuerKey,
     JoinToken,
     Network,
     Node,
@@ -103,6 +104,9 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             return row.short_id, limits | {"ExpiresAt": timestamp(row.expires_at)}
         case Rollout():
             return row.id, {"Revision": row.number, "Phase": str(row.phase)}
+        case IssuerKey():
+            until = timestamp(row.valid_until) if row.valid_until else ""
+            return row.id, {"Root": _Hidden(row.certificate), "ValidUntil": until}
         case FloatingIp():
             return row.id, {}
         case JoinToken() | Invitation():
