@@ -45,7 +45,7 @@ async def wait_for_key(node: Node, vault: Vault) -> None:
 
 
 async def _ask(node: Node, manager: NodeId, vault: Vault, others: trio.CancelScope) -> None:
-    """A manager that is away, locked itself, or has another key, is no error."""
+    """A manager that is away, locked itself, or has another key, is passed over."""
     unanswered = ControlError, OSError, Broken, KeyError, TypeError
     with trio.move_on_after(TIMEOUT), suppress(*unanswered, MistypedKey, Locked):
         stream = await node.calls.dial(manager, looks=True)

@@ -36,8 +36,8 @@ def why_no_takeover(
         if reason := why_unfit(view, node, version.needs) or _missing_image(view, node, version):
             return reason
         if load is not None:
-            if reason := why_full(load, version):
-                return reason
+            if full := why_full(load, version):
+                return full
             load.take(version)
     return why_away(view, node) or ""
 

@@ -163,7 +163,7 @@ class Cluster:
     tunnel_keys_known: bytes = b""
     #: Opens a manager's log that is sealed to another machine (manager/autolock.py).
     recovery_key: bytes = b""
-    recovery_key_holder: str = ""  # who has it outside the swarm: "user", "hub", or "" for nobody
+    recovery_key_holder: str = ""  # outside the swarm: "user", "hub", or "" for nobody
     seals_managers: bool = False  # each manager's log is sealed to its machine
 
 
@@ -700,7 +700,7 @@ class ReplicatedVolume:
     stale_since: Mapping[NodeId, float] = frozendict()  # when copies left *in_sync*
     cluster_epoch: int = 0  # differs from the cluster's after a recovery, which may lose changes
     held_by: str = ""  # the id of a conversion that copies its files; no task runs meanwhile
-    #: The managers and all of *nodes* know generations (storage/generations.py), and cannot be
+    #: The managers and all of *nodes* know generations (storage/generations.py). None can be
     #: rolled back to a release that does not.
     has_generations: bool = False
     #: Every copy in sync has reached it. One that has not was restored from an older disk image.

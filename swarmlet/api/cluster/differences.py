@@ -73,7 +73,7 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             return row.name, {"Labels": dict(row.labels)}
         case Cluster():
             keys = {"JoinTokens": dict(row.token_generation), "UnlockKey": row.unlock_key}
-            keys["RecoveryKey"] = row.seals_managers and row.recovery_key
+            keys["RecoveryKey"] = row.recovery_key if row.seals_managers else b""
             hidden = {name: _Hidden(value) for name, value in keys.items()}
             return "swarm", write_cluster_spec(row.spec) | hidden
         case ReplicatedVolume(removed=False):
