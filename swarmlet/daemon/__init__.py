@@ -11,6 +11,7 @@ The life of a daemon
     4. If the host is in a cluster, or comes into one (joining.py), a Node begins: the transport and
        gossip (gossip.py) outside, the agent in them, and on a manager Raft and the store
        (manager.py). While that leads, the loops of swarmlet.manager run inside of it.
+       components.py lists the further loops and helper processes of each of these.
     5. A change of role, `leave` and `recover` end the Node, or the manager in it, and begin
        another.
     6. When the daemon ends, containers run on; unless the host shuts down (hostshutdown.py).
@@ -21,11 +22,11 @@ The map
     every host      daemon events imagegc imagesharing registry passwords localcalls swarmnetworks
                     metricsserver listenretry
     membership      membership joining founding enrolment admission removal clonednode
-    a node          node listeners gossip gossipstate peercalls roots quorum clusterevents
-                    floatingips proxies proxyfeed proxytable dashboard
+    a node          node components listeners gossip gossipstate peercalls roots quorum
+                    clusterevents floatingips proxies proxyfeed proxytable dashboard
     a manager       manager raftlog rafttransport logkeys imagepinning autoscaling backuptimer
                     gitops
-                    certifier alerting fleet
+                    certifier alerting incidents fleet upgrader
     disasters       backup recovery splitbrain unlocking
 
 What always holds

@@ -1,6 +1,6 @@
 """Sends the messages of alerts. It runs on each manager, and is loaded once the swarm has one.
 
-A shell around api/monitoring/incidents.py. The leader tracks all conditions, and stores its
+A shell around incidents.py. The leader tracks all conditions, and stores its
 incidents in the swarm's state. The loss of the leader cannot be stored there, so each manager
 tracks that one itself, in its journal.
 
@@ -24,12 +24,12 @@ import trio
 from swarmlet.agent.journal import Journal, JournalRefused
 from swarmlet.api.backend import AlertFailure
 from swarmlet.api.monitoring.delivery import deliver
-from swarmlet.api.monitoring.incidents import Claim, Message, OutageTracker, Tracker, look_seconds
-from swarmlet.api.monitoring.messages import write_message
+from swarmlet.api.monitoring.messages import Message, write_message
 from swarmlet.api.monitoring.site import Condition, Severity, verdict
 from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.cluster.store import NotLeader
 from swarmlet.daemon.autoscaling import Dial
+from swarmlet.daemon.incidents import Claim, OutageTracker, Tracker, look_seconds
 from swarmlet.daemon.localcalls import ask
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields

@@ -7,9 +7,6 @@ from __future__ import annotations
 
 import json
 import logging
-import os
-import signal
-import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -20,14 +17,13 @@ import trio
 
 from swarmlet.cluster.store import Store
 from swarmlet.model import BackupSchedule, NodeId, Table, backups
+from swarmlet.util.modules import ModuleFailed, run_module
 from swarmlet.util.waiting import Stopped, run_until
 
 logger = logging.getLogger(__name__)
 
 #: The longest sleep: the wall clock may be set, and the leader may change, without a write.
 LOOK_SECONDS = 30.0
-#: Seconds for restic to remove its lock from the repository when a run is stopped.
-STOP_SECONDS = 2.0
 
 
 class BackupTimer:
@@ -77,26 +73,16 @@ class BackupTimer:
             "Keep": dict(schedule.keep),
             "Request": schedule.request,
         }
-        done = await trio.run_process(
-            [sys.executable, "-Pm", "swarmlet.addons.backups"],
-            stdin=json.dumps(order).encode(),
-            capture_stdout=True,
-            check=False,
-            start_new_session=True,
-            deliver_cancel=_stop,
-        )
-        level = logging.WARNING if done.returncode else logging.INFO
-        said = done.stdout.decode(errors="replace").strip()
-        logger.log(level, "scheduled backup ended code=%d result=%s", done.returncode, said)
+        try:
+            done = await run_module("swarmlet.addons.backups", stdin=json.dumps(order).encode())
+        except ModuleFailed as exc:
+            logger.warning("scheduled backup not started reason=%s", exc)
+            return
+        level = logging.WARNING if done.code else logging.INFO
+        said = f"{done.stdout.decode(errors='replace')}\n{done.stderr}".strip()
+        logger.log(level, "scheduled backup ended code=%d result=%s", done.code, said)
 
 
 def _terms(schedule: BackupSchedule) -> tuple[object, ...]:
     """A run is stopped if these change: it would remove backups by a rule that no longer holds."""
     return schedule.repository, schedule.repository_id, schedule.keep
-
-
-async def _stop(process: trio.Process) -> None:
-    with suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGINT)
-        await trio.sleep(STOP_SECONDS)  # Trio cancels this when the process has ended
-        os.killpg(process.pid, signal.SIGKILL)

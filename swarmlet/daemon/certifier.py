@@ -10,7 +10,6 @@ from __future__ import annotations
 import dataclasses
 import json
 import logging
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -28,6 +27,7 @@ from swarmlet.manager.writer import Writer
 from swarmlet.model import AcmeOrder, HostCertificate, IssuerKey, Proxy, Table
 from swarmlet.model.issuers import ACME, STEP_SECONDS_MAX, SWARM_CA
 from swarmlet.model.proxies import INGRESS, parse_listen, runs_on
+from swarmlet.util.modules import ModuleFailed, run_module
 from swarmlet.util.waiting import Notifier, Stopped, run_until, wait_any
 
 logger = logging.getLogger(__name__)
@@ -222,24 +222,14 @@ class Certifier:
 
 
 async def _run_step(request: dict[str, Any]) -> dict[str, Any]:
+    order = json.dumps(request).encode()
     try:
-        with trio.fail_after(STEP_SECONDS_MAX):
-            done = await trio.run_process(
-                [sys.executable, "-Pm", "swarmlet.addons.acme"],
-                stdin=json.dumps(request).encode(),
-                capture_stdout=True,
-                capture_stderr=True,
-                check=False,
-                start_new_session=True,
-            )
-    except trio.TooSlowError:
-        return {"Error": f"the CA has not answered within {STEP_SECONDS_MAX} seconds"}
-    except OSError as exc:
-        return {"Error": f"the ACME client cannot be started: {exc}"}
+        done = await run_module("swarmlet.addons.acme", stdin=order, seconds=STEP_SECONDS_MAX)
+    except ModuleFailed as exc:
+        return {"Error": f"the CA was not reached: {exc}"}
     if len(done.stdout) > CHAIN_BYTES_MAX:
         return {"Error": f"the CA's answer has more than {CHAIN_BYTES_MAX} bytes", "IsOver": True}
     try:
         return dict(json.loads(done.stdout))
     except ValueError:
-        last = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        return {"Error": f"the ACME client has ended with code {done.returncode}: {last}"}
+        return {"Error": f"the ACME client has ended with code {done.code}: {done.last_error}"}

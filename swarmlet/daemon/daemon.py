@@ -42,7 +42,7 @@ from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import Unavailable
-from swarmlet.model import NodeId, Table
+from swarmlet.model import NodeId
 from swarmlet.model.proxies import INGRESS_SOCKET, INGRESS_UID
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.interfaces import can_listen_at
@@ -52,8 +52,6 @@ from swarmlet.runtime.host import probe
 from swarmlet.runtime.oom import watch_oom_kills
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import UNMARKED, Boundary
-from swarmlet.util.waiting import wait_any
-lazy from swarmlet.api.cluster import upgrader
 lazy from swarmlet.api.users.gate import Gate
 lazy from swarmlet.build.builder import Builder
 lazy from swarmlet.build.usage import FOLDER
@@ -64,7 +62,6 @@ lazy from swarmlet.daemon.metricsserver import serve_metrics
 if TYPE_CHECKING:
     from swarmlet.api.backend import Alerting, GossipState
     from swarmlet.api.raftstate import Recovery
-    from swarmlet.cluster.store import Store
     from swarmlet.daemon.node import Node
     from swarmlet.manager.control import Control
     from swarmlet.manager.view import View
@@ -295,6 +292,7 @@ class Daemon:
                 executor=self.engine.executor,
                 overrides=self.engine.overrides,
                 network=self.network,
+                local=self,
                 respond=self._respond,
                 nursery=self._nursery,
                 begun=self._follow,
@@ -304,16 +302,8 @@ class Daemon:
     def _follow(self, node: Node, gone: trio.Event) -> None:
         if node.manager is not None:
             self.start_soon(self.events.follow_cluster, node.manager.store, gone)
-            self.start_soon(wait_any, [gone.wait, partial(self._run_upgrades, node.manager.store)])
             self._has_managed.set()
         self.start_soon(self.registry.tell_swarm, node, gone)
-
-    async def _run_upgrades(self, store: Store) -> None:
-        """Their code is loaded only while one has steps left."""
-        while True:
-            if any(not one.is_over for one in store.state.rows(Table.UPGRADE).values()):
-                await self.boundary.keep_up(upgrader.run, self)
-            await store.wait_beyond(store.state.index)
 
     async def _serve_users(self) -> None:
         """Serve users.sock from when this node first is a manager; on no other can users sign in.

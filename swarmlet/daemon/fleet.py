@@ -12,6 +12,7 @@ import json
 import shutil
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -25,7 +26,7 @@ from swarmlet.http.upstream import FORWARDED
 from swarmlet.model import Fleet, NodeId, Table
 from swarmlet.model.fleet import FOLDER, TUNNEL_SOCKET
 from swarmlet.model.users import Caller, UserRole, Via
-from swarmlet.runtime.helperprocess import HelperProcess, Program, stop_helper
+from swarmlet.runtime.helperprocess import Program, stop_helper, supervise
 
 NAME = "fleet"
 #: Between two looks at who leads.
@@ -66,22 +67,19 @@ class NodeFleet:
         async with trio.open_nursery() as nursery:
             listener = unix_listener(self._folder / TUNNEL_SOCKET)
             nursery.start_soon(accept_forever, listener, self._serve_tunnel)
+            program, stop = (
+                Program(NAME, "swarmlet.addons.fleet"),
+                partial(stop_helper, self._run_dir, NAME),
+            )
+            nursery.start_soon(supervise, self._run_dir, program, self._arguments, self._wait, stop)
             while self._fleet is not None:
-                await self._supervise(self._arguments())
+                await self._store.wait_beyond(self._store.state.index)
             nursery.cancel_scope.cancel()
         await end_fleet(self._run_dir)
 
-    async def _supervise(self, arguments: tuple[str, ...] | None) -> None:
-        async with trio.open_nursery() as nursery:
-            if arguments:
-                program = Program(NAME, "swarmlet.addons.fleet", arguments)
-                nursery.start_soon(HelperProcess(self._run_dir, program).run)
-            elif arguments is not None:
-                await stop_helper(self._run_dir, NAME)
-            while self._fleet is not None and self._arguments() in (arguments, None):
-                with trio.move_on_after(LOOK_SECONDS):
-                    await self._store.wait_beyond(self._store.state.index)
-            nursery.cancel_scope.cancel()
+    async def _wait(self) -> None:
+        with trio.move_on_after(LOOK_SECONDS):
+            await self._store.wait_beyond(self._store.state.index)
 
     def _arguments(self) -> tuple[str, ...] | None:
         """Return () if no process is to run, and None if one that runs is to stay."""

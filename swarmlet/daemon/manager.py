@@ -30,9 +30,7 @@ from swarmlet.cluster.session import RESTORE_GAP, ManagerView, Redirect
 from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.cluster.store import ChangeConflict, OutcomeUnknown, Store
 from swarmlet.cluster.store import NotLeader as StoreNotLeader
-from swarmlet.daemon.autoscaling import Autoscaler, Dial
 from swarmlet.daemon.config import RAFT_FOLDER
-from swarmlet.daemon.imagepinning import LateImages
 from swarmlet.daemon.logkeys import LogKeyKeeper, keys_for_raft
 from swarmlet.daemon.raftlog import cluster_bytes
 from swarmlet.daemon.rafttransport import RaftLink
@@ -73,15 +71,12 @@ from swarmlet.manager.view import View
 from swarmlet.model import (
     Cluster,
     ClusterId,
-    DeployState,
     Node,
     NodeFacts,
     NodeId,
     NodeState,
     Role,
-    Table,
 )
-from swarmlet.model.proxies import DASHBOARD
 from swarmlet.network.interfaces import is_unplugged
 from swarmlet.swim.settings import read_settings
 from swarmlet.transport import FrameStream, Transport
@@ -92,8 +87,6 @@ from swarmlet.util.waiting import leaf_of, wait_any
 
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
-lazy from swarmlet.daemon.certifier import Certifier
-lazy from swarmlet.daemon.gitops import GitOps
 
 logger = logging.getLogger(__name__)
 
@@ -183,7 +176,7 @@ class Manager:
         round_trips: Callable[[], Collection[float]],
         report_copy: ReportCopy,
         pin_image: PinImage,
-        dial_api: Dial,
+        lead: Callable[[], Awaitable[None]],
         ask_epoch: Callable[[Node], Awaitable[int]],
         boundary: Boundary,
         rng: random.Random,
@@ -192,9 +185,9 @@ class Manager:
         is_after_boot: Callable[[], bool] = bool,
         look_up_image: LookUp = unknown,
         on_lead: Callable[[], None] = lambda: None,
-        socket: Path = Path(),
     ) -> None:
-        self._socket = socket
+        """*lead* runs the leader's components, for one term."""
+        self._run_components = lead
         self._on_lead = on_lead
         self._look_up_image = look_up_image
         self._is_after_boot = is_after_boot
@@ -209,7 +202,6 @@ class Manager:
         self._least_round_trips = least_round_trips
         self._report_copy = report_copy
         self._pin_image = pin_image
-        self._dial_api = dial_api
         self._ask_epoch = ask_epoch
         self._state_dir = state_dir
         self._boundary = boundary
@@ -346,14 +338,10 @@ class Manager:
             try:
                 nursery.start_soon(leadership.run_roles)
                 nursery.start_soon(survey.run)
-                late = LateImages(leadership, self._pin_image)
-                nursery.start_soon(self._boundary.keep_up, late.run)
+                nursery.start_soon(self._run_components)
                 nursery.start_soon(self._boundary.keep_up, self._make_ingress_network, control)
-                nursery.start_soon(self._boundary.keep_up, self._certify, leadership)
-                nursery.start_soon(self._boundary.keep_up, self._run_gitops, control)
                 nursery.start_soon(self._give_way)
                 nursery.start_soon(self._watch_for_successor)
-                nursery.start_soon(Autoscaler(leadership, self._dial_api, self._boundary).run)
                 await self._keep_membership(leadership)
             finally:
                 self.term = None
@@ -372,24 +360,6 @@ class Manager:
                 if reason != (reason := str(exc)):
                     logger.warning("routed services have no addresses reason=%s", exc)
                 await trio.sleep(PERIOD)
-
-    async def _certify(self, leadership: Leadership) -> None:
-        """The certifier is loaded only in a swarm that has used an issuer."""
-        while not self.store.state.rows(Table.ISSUER_KEY) and not any(
-            proxy.issuers.has_any or proxy.id == DASHBOARD
-            for proxy in self.store.state.rows(Table.PROXY).values()
-        ):
-            await self.store.wait_beyond(self.store.state.index)
-        await Certifier(leadership).run()
-
-    async def _run_gitops(self, control: Control) -> None:
-        """It is loaded only once a stack is followed, or may have to be rolled back."""
-        while not self.store.state.rows(Table.FOLLOWED_STACK) and not any(
-            row.state is DeployState.DEPLOYING and (row.atomic or row.restores is not None)
-            for row in self.store.state.rows(Table.STACK_REVISION).values()
-        ):
-            await self.store.wait_beyond(self.store.state.index)
-        await GitOps(self.store, control, self._socket, self._state_dir / "gitops").run()
 
     async def _watch_for_successor(self) -> None:
         while True:

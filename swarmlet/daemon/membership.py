@@ -30,6 +30,7 @@ from swarmlet.api.backend import (
 from swarmlet.cluster.assignment import ADVICE_FOR_AHEAD
 from swarmlet.cluster.state import SCHEMA
 from swarmlet.daemon import clonednode
+from swarmlet.daemon.components import end_helpers
 from swarmlet.daemon.config import IDENTITY_FOLDER, RAFT_FOLDER, BadState, Membership, Settings
 from swarmlet.daemon.imagesharing import NodeSharing
 from swarmlet.daemon.joining import (
@@ -38,7 +39,7 @@ from swarmlet.daemon.joining import (
     forget_cluster,
     join_cluster,
 )
-from swarmlet.daemon.node import Node, has_fleet, has_proxies
+from swarmlet.daemon.node import Node
 from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import discard_superseded_log
 from swarmlet.daemon.removal import removed_text
@@ -62,10 +63,8 @@ from swarmlet.util.boundary import Boundary
 from swarmlet.util.waiting import Stopped, leaf_of, run_unless, wait_any
 lazy from swarmlet.cluster.store import NotLeader
 lazy from swarmlet.daemon.backup import back_up, read_backup_untrusted, restore_cluster
-lazy from swarmlet.daemon.fleet import end_fleet
 lazy from swarmlet.daemon.founding import found_cluster
 lazy from swarmlet.daemon.logkeys import keys_for_raft
-lazy from swarmlet.daemon.proxies import end_proxies
 lazy from swarmlet.daemon.recovery import NodeRecovery
 lazy from swarmlet.daemon.unlocking import wait_for_key
 lazy from swarmlet.manager.view import remember
@@ -120,6 +119,7 @@ class MembershipController:
         executor: Executor,
         overrides: Overrides,
         network: HostNetwork,
+        local: LocalNode,
         respond: Respond,
         nursery: trio.Nursery,
         begun: Callable[[Node, trio.Event], None],
@@ -132,7 +132,7 @@ class MembershipController:
         self._executor = executor
         self._overrides = overrides
         self._network = network
-        self._respond = respond
+        self._local, self._respond = local, respond
         self._nursery = nursery
         self._begun = begun
         self._vault = Vault(settings.state_dir / IDENTITY_FOLDER)
@@ -206,6 +206,7 @@ class MembershipController:
             overrides=self._overrides,
             network=self._network,
             boundary=self._boundary,
+            local=self._local,
             respond=self._respond,
             rng=random.Random(self._rng.getrandbits(64)),
             withdraw=lambda original: self._nursery.start_soon(self._withdraw, original),
@@ -510,10 +511,7 @@ class MembershipController:
 
     async def _end_helpers(self) -> None:
         """End the processes that outlive the daemon, but not the node."""
-        if has_proxies(self._settings.run_dir):
-            await end_proxies(self._settings.run_dir)
-        if has_fleet(self._settings.run_dir):
-            await end_fleet(self._settings.run_dir)
+        await end_helpers(self._settings.run_dir)
         await leave_storage(self._executor)
 
     async def _give_up(self) -> None:

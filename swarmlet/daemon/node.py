@@ -28,13 +28,13 @@ from swarmlet.cluster.session import (
     BlobRequest,
     CloneNotice,
     FloatingView,
-    Kind,
     ManagerView,
     Welcome,
 )
 from swarmlet.cluster.state import SCHEMA, ClusterState
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever, who_may
 from swarmlet.daemon.clonednode import CloneDetector
+from swarmlet.daemon.components import Scope, run_components
 from swarmlet.daemon.config import Membership, Settings, parse_address, present_address
 from swarmlet.daemon.gossip import NodeGossip
 from swarmlet.daemon.imagesharing import NodeSharing
@@ -60,8 +60,7 @@ from swarmlet.http.serving import Respond
 from swarmlet.identity import ClusterClock, Credentials, Vault
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.images.store import ImageStore
-from swarmlet.model import ARCHITECTURES, NodeFacts, NodeId, Proxy, Role, Table
-from swarmlet.model.proxies import PROXIES
+from swarmlet.model import ARCHITECTURES, NodeFacts, NodeId, Role
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.natpeers import elsewhere
 from swarmlet.runtime.supervisor import Supervisor
@@ -85,16 +84,16 @@ from swarmlet.upgrade.layout import usable_level
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.hostmemory import memory_bytes
-lazy from swarmlet.daemon.alerting import Alerting
-lazy from swarmlet.daemon.backuptimer import BackupTimer
+from swarmlet.util.waiting import Notifier
 lazy from swarmlet.daemon.enrolment import ManagerEnrolment
-lazy from swarmlet.daemon.fleet import NodeFleet, end_fleet
 lazy from swarmlet.daemon.floatingips import FloatingIps
 lazy from swarmlet.daemon.imagepinning import ImagePinner
 lazy from swarmlet.daemon.manager import Manager
 lazy from swarmlet.daemon.proxies import NodeProxies
 
 if TYPE_CHECKING:
+    from swarmlet.api.backend import LocalNode
+    from swarmlet.daemon.alerting import Alerting
     from swarmlet.daemon.founding import Founding
     from swarmlet.manager.leadership import Leadership
     from swarmlet.model.requestcounts import RequestCounts
@@ -131,16 +130,6 @@ SEALED = (
 )
 
 
-def has_proxies(run_dir: Path) -> bool:
-    """Whether any daemon has started the ingress or the gateway here, and none has stopped it."""
-    return any((run_dir / "helpers" / name).exists() for name in PROXIES)
-
-
-def has_fleet(run_dir: Path) -> bool:
-    """Whether any daemon has started the fleet's process here, and none has stopped it."""
-    return (run_dir / "helpers" / "fleet").exists()
-
-
 class Node:
     """One life of this node, from the daemon's start, or its join, to its end."""
 
@@ -157,21 +146,23 @@ class Node:
         overrides: Overrides,
         network: HostNetwork,
         boundary: Boundary,
+        local: LocalNode,
         respond: Respond,
         rng: random.Random,
         withdraw: Callable[[str], None] = lambda original: None,
     ) -> None:
         """*withdraw* is told the address of another host that goes on as this node."""
-        self._settings = settings
+        self.settings = settings
         self._network = network
-        self._boundary = boundary
+        self.boundary = boundary
         self._membership = membership
         self._storing = trio.Lock()
         self._vault = vault
         self._credentials = credentials
-        self._respond = respond
+        self.local: LocalNode = local
+        self.respond = respond
         self._peers = Clients()
-        self._rng = rng
+        self.rng = rng
         self.id = NodeId(credentials.node)
         self.cluster_id = credentials.cluster
         self._listen = parse_address(membership.listen)
@@ -211,11 +202,12 @@ class Node:
             boundary=boundary,
         )
         self._nursery: trio.Nursery | None = None
-        self._floating: FloatingIps | None = None  # once the swarm has one
+        self.floating: FloatingIps | None = None  # once the swarm has one
         self._proxies: NodeProxies | None = None  # once one is used on this node
         self.alerting: Alerting | None = None  # on a manager, while the swarm has alerts
-        self._run_dir = supervisor.run_dir
-        self._had_proxies = has_proxies(supervisor.run_dir)
+        self.run_dir: Path = supervisor.run_dir
+        #: Rings when a component of every node may have become wanted.
+        self.changed = Notifier()
         self._images = images
         self.pinner: ImagePinner | None = None  # on a manager
         self.renewer = Renewer(
@@ -354,11 +346,15 @@ class Node:
                 self.agent,
                 self.gossip,
                 store=lambda: self.manager.store if self.manager and self._state() else None,
-                run_dir=self._run_dir,
-                socket_path=self._settings.socket_path,
+                run_dir=self.run_dir,
+                socket_path=self.settings.socket_path,
             )
-            self._nursery.start_soon(self._boundary.keep_up, self._proxies.run)
+            self.changed.ring()
         return self._proxies
+
+    @property
+    def has_proxies(self) -> bool:
+        return self._proxies is not None
 
     def request_counts(self) -> list[tuple[str, RequestCounts]]:
         return self._proxies.request_counts() if self._proxies is not None else []
@@ -402,7 +398,7 @@ class Node:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self.calls.run)
-            nursery.start_soon(self._boundary.keep_up, self.clones.run)
+            nursery.start_soon(self.boundary.keep_up, self.clones.run)
             if must_listen:
                 node_port = await open_node_port(*self._listen, ipv6=":" in self.address)
                 await nursery.start(self._serve, node_port)
@@ -416,63 +412,18 @@ class Node:
                 else:  # its tasks do not wait for that
                     nursery.start_soon(run_once_there_is_room, self.manager, self._see_to_log)
                 nursery.start_soon(recheck_forever, self.manager.store, self.transport)
-                nursery.start_soon(self._boundary.keep_up, self._run_backups, self.manager)
-                nursery.start_soon(self._boundary.keep_up, self._run_alerts, self.manager)
-                nursery.start_soon(self._boundary.keep_up, self._run_fleet, self.manager)
-            elif has_fleet(self._run_dir):  # it was demoted
-                nursery.start_soon(end_fleet, self._run_dir)
+                nursery.start_soon(run_components, self, Scope.MANAGER)
             await nursery.start(self.renewer.run)
             nursery.start_soon(self._roots.run)
-            nursery.start_soon(self._boundary.keep_up, self.storage.run)
+            nursery.start_soon(run_components, self, Scope.NODE)
             await nursery.start(self.agent.run)
             if self._membership.follows_address:
-                nursery.start_soon(self._boundary.keep_up, self._follow_address)
+                nursery.start_soon(self.boundary.keep_up, self._follow_address)
             task_status.started()
             await trio.sleep_forever()
 
-    async def _run_backups(self, manager: Manager) -> None:
-        """The timer is loaded only once the swarm has a schedule."""
-        store, socket = manager.store, self._settings.socket_path
-        while True:
-            if store.state.rows(Table.BACKUP_SCHEDULE):
-                await BackupTimer(store, self.id, lambda: self.leader, socket).run()
-            await store.wait_beyond(store.state.index)
-
-    async def _run_alerts(self, manager: Manager) -> None:
-        """They are loaded only once the swarm has one."""
-        while True:
-            while not manager.store.state.rows(Table.ALERT):
-                await manager.store.wait_beyond(manager.store.state.index)
-            self.alerting = Alerting(
-                manager,
-                self.id,
-                name=self._settings.host_name,
-                journal=self.journal,
-                respond=self._respond,
-                dial=partial(self.calls.dial, looks=True),
-                rng=self._rng,
-            )
-            await self.alerting.run()
-            self.alerting = None
-
-    async def _run_fleet(self, manager: Manager) -> None:
-        """It is loaded only once the swarm is in one."""
-        store = manager.store
-        while True:
-            if store.state.rows(Table.FLEET) or (store.state.cluster and has_fleet(self._run_dir)):
-                await NodeFleet(
-                    store,
-                    self.id,
-                    lambda: manager.leader.node if manager.leader else None,
-                    respond=self._respond,
-                    run_dir=self._run_dir,
-                    socket_path=self._settings.socket_path,
-                ).run()
-            if not store.state.rows(Table.FLEET):  # it may have joined another meanwhile
-                await store.wait_beyond(store.state.index)
-
     async def _see_to_log(self) -> bool:
-        folder = self._settings.state_dir
+        folder = self.settings.state_dir
         return await see_to_log(folder, self._vault, self._credentials, self.managers())
 
     async def _serve(
@@ -539,7 +490,7 @@ class Node:
     async def store_membership(self) -> None:
         """One write after the other, each of what holds then. Raises OSError."""
         async with self._storing:
-            await trio.to_thread.run_sync(self._membership.store, self._settings.state_dir)
+            await trio.to_thread.run_sync(self._membership.store, self.settings.state_dir)
 
     async def _store_membership(self) -> None:
         try:
@@ -549,8 +500,8 @@ class Node:
 
     async def stop(self, *, back_in: float) -> None:
         """End in order: leadership goes to another, the leader learns how long we are away."""
-        if self._floating is not None:
-            self._floating.end(back_in=back_in)
+        if self.floating is not None:
+            self.floating.end(back_in=back_in)
         if self.manager is not None:
             await self.manager.stop()
         await self.agent.link.farewell(back_in)
@@ -561,8 +512,8 @@ class Node:
 
         The tasks have others in their places elsewhere, however long they take to end here.
         """
-        if self._floating is not None:
-            self._floating.end()
+        if self.floating is not None:
+            self.floating.end()
         await self.clones.look()
         if self.clones.has_lost:
             return  # the others would take its farewell for the original's
@@ -601,7 +552,7 @@ class Node:
         # Workers need nothing of them.
         self.pinner = ImagePinner(self._images, self._leadership)
         return Manager(
-            state_dir=self._settings.state_dir,
+            state_dir=self.settings.state_dir,
             vault=self._vault,
             cluster=self.cluster_id,
             node=self.id,
@@ -616,14 +567,13 @@ class Node:
             missing_quorum=partial(votes_missed_by, self),
             is_after_boot=lambda: self.agent.is_after_boot,
             on_lead=lambda: self.agent.link.dial_now(),  # after a long wait it asks seldom
-            socket=self._settings.socket_path,
+            lead=partial(run_components, self, Scope.LEADER),
             report_copy=self.gossip.report_copy,
             pin_image=self.pinner.choose,
             look_up_image=self._look_up_image,
-            dial_api=partial(self.calls.dial, looks=True),
             ask_epoch=partial(ask_epoch, self),
-            boundary=self._boundary,
-            rng=self._rng,
+            boundary=self.boundary,
+            rng=self.rng,
         )
 
     # Facts.
@@ -642,7 +592,7 @@ class Node:
         return dataclasses.replace(
             machine_facts(),
             schema=usable_level(SCHEMA),
-            hostname=self._settings.host_name,
+            hostname=self.settings.host_name,
             address=self.address,
             port=self.port,
             raft_server=server,
@@ -658,8 +608,9 @@ class Node:
 
     def _assigned(self, assignment: Assignment) -> None:
         self.storage.assign(assignment)
-        if self._proxies or self._had_proxies or any(assignment.all(Kind.PROXY, Proxy)):
-            self.proxies.assigned()
+        self.changed.ring()
+        if self._proxies is not None:
+            self._proxies.assigned()
         self._look_at_role()
         cluster = self.agent.cluster()
         self._assign_floating(cluster.floating if cluster is not None else None)
@@ -683,16 +634,15 @@ class Node:
             self._roots.follow(cluster.trust)
 
     def _assign_floating(self, view: FloatingView | None) -> None:
-        if view is not None and self._floating is None and self._nursery is not None:
-            self._floating = FloatingIps(
+        if view is not None and self.floating is None:
+            self.floating = FloatingIps(
                 self.id,
                 self.gossip,
                 is_member=lambda node: node in self._may,
                 shuts_down=lambda: self._network.surroundings.view.shuts_down,
             )
-            self._nursery.start_soon(self._boundary.keep_up, self._floating.run)
-        if self._floating is not None:
-            self._floating.assign(view)
+        if self.floating is not None:
+            self.floating.assign(view)
 
     def _look_at_role(self) -> None:
         """Get the certificate of the role that the store wants of this node."""
@@ -777,7 +727,7 @@ class Node:
         assert peer.node is not None
         assert peer.role is not None
         api_peer = ApiPeer(NodeId(peer.node), Role(peer.role.value))
-        await serve_peer(self._peers, stream, self._respond, api_peer)
+        await serve_peer(self._peers, stream, self.respond, api_peer)
 
     async def _serve_sync(self, stream: FrameStream) -> None:
         """Gossip's exchanges, and blobs of images; a stream without a word only proves us."""

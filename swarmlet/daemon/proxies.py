@@ -27,7 +27,7 @@ from swarmlet.http.exchange import ApiError
 from swarmlet.model import Issuers, Proxy, Table
 from swarmlet.model.proxies import DASHBOARD, FUNCTIONS, INGRESS, PROXIES, write_proxy
 from swarmlet.model.requestcounts import RequestCounts
-from swarmlet.runtime.helperprocess import HelperProcess, Program, stop_helper
+from swarmlet.runtime.helperprocess import Program, stop_helper, supervise
 from swarmlet.util.waiting import Notifier, wait_any
 lazy from swarmlet.manager.routing import SECRET_TABLES, proxy_secrets
 
@@ -111,18 +111,11 @@ class NodeProxies:
         return f"unix://{self._socket_path}", json.dumps(document)
 
     async def _supervise(self, name: str) -> None:
-        while True:
-            arguments = self._arguments(name)
-            async with trio.open_nursery() as nursery:
-                if arguments:
-                    module = f"swarmlet.addons.{name}"
-                    program = Program(name, module, arguments, oom_score_adj=OOM_SCORE_ADJ)
-                    nursery.start_soon(HelperProcess(self._run_dir, program).run)
-                elif arguments is not None:  # while nothing is known, a process that runs stays
-                    await _stop(self._run_dir, name)
-                while self._arguments(name) == arguments:
-                    await self._wait_changed(name)
-                nursery.cancel_scope.cancel()
+        program = Program(name, f"swarmlet.addons.{name}", oom_score_adj=OOM_SCORE_ADJ)
+        arguments, changed = partial(self._arguments, name), partial(self._wait_changed, name)
+        await supervise(
+            self._run_dir, program, arguments, changed, partial(_stop, self._run_dir, name)
+        )
 
     async def _wait_changed(self, name: str) -> None:
         waits = self._dashboard.waits() if name == DASHBOARD and self._settings(name) else []

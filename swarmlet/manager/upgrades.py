@@ -18,7 +18,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from swarmlet.manager.errors import BadRequest, Conflicting
-from swarmlet.model import NodeId, Package, Upgrade, UpgradePhase
+from swarmlet.manager.view import View
+from swarmlet.manager.volumecopies import Storage, lacks_copies
+from swarmlet.model import NodeId, Package, RolloutPhase, Table, Upgrade, UpgradePhase
+from swarmlet.model.fleet import UPGRADE
 from swarmlet.model.versions import is_older
 from swarmlet.util.records import dataclass
 
@@ -299,3 +302,24 @@ def _count_down(upgrade: Upgrade, hosts: Sequence[Host], now: float) -> Step:
     if not upgrade.completed_at:
         return Store(replace(upgrade, completed_at=now))
     return Store(finalize(upgrade)) if 0 < finalizes_at(upgrade) <= now else Wait()
+
+
+def stored(view: View | None) -> Upgrade | None:
+    return view.state.find(Table.UPGRADE, UPGRADE_ID) if view is not None else None
+
+
+def step_in(upgrade: Upgrade, hosts: list[Host], view: View) -> Step:
+    """The next_step() in *view*.
+
+    A restart interrupts a node's copies of volumes, which should catch up before the next.
+    """
+    storage = Storage(view)
+    behind = sorted(one.name for one in view.state.volumes.values() if lacks_copies(storage, one))
+    unsettled = f"volume {behind[0]} is degraded" if behind else ""
+    return next_step(upgrade, hosts, view.now, unsettled, is_held=is_rollout_halted(view))
+
+
+def is_rollout_halted(view: View) -> bool:
+    """While the upgrade of its sites is halted, a hub keeps its own way back too."""
+    rollout = view.state.find(Table.ROLLOUT, UPGRADE)
+    return rollout is not None and rollout.phase is RolloutPhase.HALTED

@@ -380,6 +380,12 @@ def _advice(storage: Storage, volume: ReplicatedVolume, stale: list[NodeId]) -> 
     return f"; `swarmlet volume promote {volume.name} {node}` uses {kind} copy"
 
 
+def lacks_copies(storage: Storage, volume: ReplicatedVolume) -> bool:
+    """Whether it works, but with fewer copies in sync than are wanted."""
+    whole = sum(not storage.has_failed(volume, node) for node in volume.in_sync)
+    return whole < volume.copies and not why_unavailable(storage, volume)
+
+
 def refusals(
     storage: Storage, volume: ReplicatedVolume, why_not: Callable[[NodeId], str] = lambda _: ""
 ) -> str:

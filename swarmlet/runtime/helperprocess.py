@@ -24,8 +24,9 @@ import select
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import trio
@@ -34,12 +35,13 @@ from swarmlet import VERSION
 from swarmlet.files.durable import write_atomically
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.pids import is_same_process, start_ticks
+from swarmlet.util.backoff import Backoff
 from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 
 FOLDER = "helpers"
-#: Seconds before a restart: none at first, and then doubled from the first figure to the second.
+#: Seconds before the restart of a process that has failed at its start: doubled each time.
 BACKOFF_MIN, BACKOFF_MAX = 0.05, 5.0
 #: A process that has run for so many seconds did not fail at its start.
 STEADY_SECONDS = 2.0
@@ -89,7 +91,7 @@ class HelperProcess:
 
     async def run(self) -> None:
         """Keep a process running until cancelled, which leaves it running."""
-        backoff = 0.0
+        backoff = Backoff(BACKOFF_MIN, BACKOFF_MAX)
         while True:
             began = trio.current_time()
             try:
@@ -102,9 +104,9 @@ class HelperProcess:
                 reason = str(exc)
             logger.warning("helper process ended name=%s reason=%s", self._program.name, reason)
             if trio.current_time() - began >= STEADY_SECONDS:
-                backoff = 0.0
-            await trio.sleep(backoff)
-            backoff = min(max(2 * backoff, BACKOFF_MIN), BACKOFF_MAX)
+                backoff.reset()
+            else:
+                await backoff.sleep()
 
     async def stop(self) -> None:
         """End the process if there is one, whichever daemon has started it. Raises OSError."""
@@ -172,6 +174,35 @@ class HelperProcess:
             os.close(opener)
         logger.info("helper process started name=%s pid=%d", self._program.name, pid)
         return process
+
+
+async def supervise(
+    run_dir: Path,
+    program: Program,
+    arguments: Callable[[], tuple[str, ...] | None],
+    wait_changed: Callable[[], Awaitable[object]],
+    stop: Callable[[], Awaitable[object]],
+) -> None:
+    """Keep *program* running with the present *arguments*, until cancelled.
+
+    Other arguments restart it. With () it is stopped by *stop*, and None changes nothing: while it
+    is not known what is wanted, a process that runs stays.
+    """
+    while True:
+        current = arguments()
+        async with trio.open_nursery() as nursery:
+            if current:
+                nursery.start_soon(HelperProcess(run_dir, replace(program, arguments=current)).run)
+            elif current is not None:
+                await stop()
+            while arguments() in (current, None):
+                await wait_changed()
+            nursery.cancel_scope.cancel()
+
+
+def was_started(run_dir: Path, name: str) -> bool:
+    """Whether any daemon has started the helper process of that name, and none has stopped it."""
+    return (run_dir / FOLDER / name).exists()
 
 
 async def stop_helper(run_dir: Path, name: str) -> None:

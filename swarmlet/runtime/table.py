@@ -49,6 +49,7 @@ from swarmlet.runtime.state import (
     write_state,
 )
 from swarmlet.runtime.steps import ChildStep, HostStep, RemoveCgroup, RemoveTree
+from swarmlet.util.backoff import Backoff
 from swarmlet.util.prefixes import ByPrefix
 from swarmlet.util.waiting import Notifier, run_long
 
@@ -207,7 +208,7 @@ class ContainerTable:
                 hoststeps.execute(self.driver.prunes())
 
     async def _stay_connected(self, task_status: trio.TaskStatus[None]) -> None:
-        backoff, started, tries = BACKOFF_MIN, False, 0
+        backoff, started, tries = Backoff(BACKOFF_MIN, BACKOFF_MAX), False, 0
         while True:
             try:
                 client = await connect(self.run_dir)
@@ -225,7 +226,7 @@ class ContainerTable:
                     logger.info(
                         "zygote connected pid=%d containers=%d", self.zygote_pid, len(self.records)
                     )
-                    backoff = BACKOFF_MIN
+                    backoff.reset()
                     if not started:
                         started = True
                         task_status.started()
@@ -238,8 +239,7 @@ class ContainerTable:
             self.client = None
             self._connected = trio.Event()
             logger.warning("zygote lost pid=%d", self.zygote_pid)
-            await trio.sleep(backoff)
-            backoff = min(2 * backoff, BACKOFF_MAX)
+            await backoff.sleep()
 
     @contextlib.contextmanager
     def contained(self, container_id: str) -> Iterator[None]:

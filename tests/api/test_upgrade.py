@@ -5,9 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from swarmlet.api.cluster import upgrader
+from swarmlet.api.cluster.upgradesurvey import survey
 from swarmlet.api.host import installation
 from swarmlet.cluster.state import SCHEMA, Draft
+from swarmlet.daemon import upgrader
+from swarmlet.manager import upgrades
 from swarmlet.manager.upgrades import Copy
 from swarmlet.model import Package
 from tests.api.fakecluster import H1
@@ -29,7 +31,7 @@ async def test_a_copy_that_broke_off_goes_on_where_it_was(api, tmp_path):
     leader = api.fake.nodes[H1]
 
     async def hosts():
-        return await upgrader.survey(leader, leader.control.view)
+        return await survey(leader, leader.control.view)
 
     assert (await api.call("PUT", UPLOAD, body=DATA)).status == 200
     worker = (await hosts())[0].id
@@ -87,5 +89,5 @@ async def test_an_upgrade_is_a_condition_and_says_why_it_has_halted(api):
     assert (await api.call("POST", PATH, {"Packages": [PACKAGE]})).status == 202
     assert await conditions() == [("upgrade", "note")]
     assert {node["State"] for node in (await api.call("GET", PATH)).json["Nodes"]} == {"manual"}
-    put(replace(upgrader.stored(api.fake.nodes[H1].control.view), halted="h2: it ended"))
+    put(replace(upgrades.stored(api.fake.nodes[H1].control.view), halted="h2: it ended"))
     assert await conditions() == [("upgrade-halted", "warning")]

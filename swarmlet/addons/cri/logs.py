@@ -27,6 +27,7 @@ from swarmlet.client.sync import ClientError
 from swarmlet.docker.multiplexing import STDERR, FrameReader, LogPlace
 from swarmlet.docker.wellknown import KIND
 from swarmlet.http.upstream import Broken
+from swarmlet.util.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
@@ -90,12 +91,9 @@ class Logs:
 
     async def _copy(self, container: str, copy: _Copy) -> None:
         try:
-            pause = RETRY_FIRST
-            while True:
-                if await self._copy_once(container, copy):
-                    return
-                await trio.sleep(pause)
-                pause = min(2 * pause, RETRY_LAST)
+            backoff = Backoff(RETRY_FIRST, RETRY_LAST)
+            while not await self._copy_once(container, copy):
+                await backoff.sleep()
         finally:
             copy.close()
             copy.ended.set()

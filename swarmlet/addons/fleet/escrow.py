@@ -9,6 +9,7 @@ import trio
 from swarmlet.addons.fleet import greeting
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError
+from swarmlet.util.backoff import Backoff
 
 PATH = "/swarmlet/recovery-key"
 #: The pause after a failure doubles from the first figure to the second. A hub of 1.0.0 refuses.
@@ -17,7 +18,7 @@ BACKOFF_MIN, BACKOFF_MAX = 2.0, 900.0
 
 async def escrow_key(daemon: Daemon, dialer: greeting.Dialer) -> None:
     """Runs while a link lasts. Each link sends the key again, since a restored hub may lack it."""
-    sent, cursor, backoff = "", "", BACKOFF_MIN
+    sent, cursor, backoff = "", "", Backoff(BACKOFF_MIN, BACKOFF_MAX)
     while True:
         try:
             watched = await daemon.ask("GET", "/swarmlet/watch", kind="cluster", since=cursor)
@@ -31,10 +32,10 @@ async def escrow_key(daemon: Daemon, dialer: greeting.Dialer) -> None:
                     sent = key
                 if not found["Holder"]:
                     await daemon.ask("PUT", PATH, {"Key": key, "Holder": "hub"})
-            cursor, backoff = watched["Cursor"], BACKOFF_MIN
+            cursor = watched["Cursor"]
+            backoff.reset()
         except ClientError, greeting.Unreached, greeting.Rejected:
-            await trio.sleep(backoff)
-            backoff = min(2 * backoff, BACKOFF_MAX)
+            await backoff.sleep()
 
 
 async def forget_hub(daemon: Daemon) -> None:

@@ -28,6 +28,7 @@ from swarmlet.http.listeners import serve_unix
 from swarmlet.http.serving import contained
 from swarmlet.model.fleet import PROCESS_SOCKET, TUNNEL_SOCKET, read_report_untrusted, rollouts_in
 from swarmlet.streams.splice import splice
+from swarmlet.util.backoff import Backoff
 from swarmlet.util.waiting import Notifier, wait_any
 
 logger = logging.getLogger(__name__)
@@ -63,7 +64,7 @@ class Agent:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(serve_unix, folder / PROCESS_SOCKET, self._respond)
             nursery.start_soon(self._upgrade.fetch_packages)
-            backoff = BACKOFF_MIN
+            backoff = Backoff(BACKOFF_MIN, BACKOFF_MAX)
             while True:
                 began, pause = trio.current_time(), 0.0
                 try:
@@ -79,10 +80,9 @@ class Agent:
                     await self._link(stream, folder)
                     self._note("the connection was lost")
                     if trio.current_time() - began > BACKOFF_MIN * 5:
-                        backoff = BACKOFF_MIN
+                        backoff.reset()
                 # All sites lose a hub at the same moment, and must not return at the same one.
-                await trio.sleep(max(pause, backoff) * random.uniform(0.5, 1))
-                backoff = min(2 * backoff, BACKOFF_MAX)
+                await trio.sleep(max(pause, backoff.take()) * random.uniform(0.5, 1))
 
     def _note(self, error: str) -> None:
         if error != self._error:

@@ -22,6 +22,7 @@ from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError
 from swarmlet.http.exchange import RawStream
 from swarmlet.model.requestcounts import RequestCounts
+from swarmlet.util.backoff import Backoff
 from swarmlet.util.httpstream import FAULTS
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Notifier, leaf_of
@@ -155,11 +156,12 @@ class Feed:
 
     async def follow(self, daemon: Daemon, **query: Any) -> None:
         """Follow until cancelled. The *query* is that of /swarmlet/routes/follow."""
-        pause = RETRY_SECONDS
+        backoff = Backoff(RETRY_SECONDS, RETRY_SECONDS_MAX)
         while True:
             try:
                 async with await daemon.upgrade("/swarmlet/routes/follow", **query) as stream:
-                    pause, self._draining, self._taken = RETRY_SECONDS, [], 0
+                    backoff.reset()
+                    self._draining, self._taken = [], 0
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(self._confirm, stream)
                         await self._read(stream)
@@ -170,8 +172,7 @@ class Feed:
                     is_bug = not isinstance(exc, (ClientError, *FAULTS))
                     logger.warning("routes not read reason=%s", exc, exc_info=is_bug)
                 self.failure = str(exc)
-            await trio.sleep(pause)
-            pause = min(2 * pause, RETRY_SECONDS_MAX)
+            await backoff.sleep()
 
     async def _read(self, stream: RawStream) -> None:
         pending = bytearray()

@@ -16,7 +16,7 @@ The map (routes.py collects the routes)
     dryrun.py mountchecks.py    what a change would be refused for
     datachecks.py volumechanges.py  whether services keep their data through a change
     imagetags.py attachments.py containerlookup.py  what nodes ask of the leader
-    upgrade.py          the rolling upgrade of swarmlet itself; upgrader.py takes its steps
+    upgrade.py          the rolling upgrade of swarmlet itself; upgradesurvey.py asks the nodes
     recovery.py         backup, restore, and recovery from a lost quorum
 
 What always holds

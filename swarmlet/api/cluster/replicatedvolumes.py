@@ -151,12 +151,6 @@ def _why_no_failover(
     return "it cannot fail over to " + " or ".join(f"{at} ({why})" for at, why in reasons.items())
 
 
-def lacks_copies(storage: Storage, volume: ReplicatedVolume) -> bool:
-    """Whether it works, but with fewer copies in sync than are wanted."""
-    whole = sum(not storage.has_failed(volume, node) for node in volume.in_sync)
-    return whole < volume.copies and not volumecopies.why_unavailable(storage, volume)
-
-
 def describe_all(view: View) -> list[dict[str, Any]]:
     storage = Storage(view)
     return [describe(storage, volume) for _, volume in sorted(by_name(view.state).items())]

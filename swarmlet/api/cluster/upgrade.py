@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.api.cluster import upgrader
+from swarmlet.api.cluster.upgradesurvey import survey
 from swarmlet.api.host import installation
 from swarmlet.api.http.call import Call, Handler, Route
 from swarmlet.api.http.rights import Right
@@ -34,20 +34,20 @@ SECONDS_MAX = 3600.0
 
 
 def _find(view: View) -> Upgrade:
-    if (upgrade := upgrader.stored(view)) is None:
+    if (upgrade := upgrades.stored(view)) is None:
         raise ApiError(404, "this swarm has had no upgrade; `swarmlet upgrade PACKAGE` starts one")
     return upgrade
 
 
 async def inspect(call: Call) -> Answer:
     upgrade = _find(call.control.view)
-    hosts = await upgrader.survey(call.node, call.control.view)
+    hosts = await survey(call.node, call.control.view)
     return json_response(_write(upgrade, hosts, call.control.view))
 
 
 def _write(upgrade: Upgrade, hosts: list[Host], view: View) -> dict[str, Any]:
-    step = upgrader.next_step(upgrade, hosts, view)
-    due = 0.0 if upgrader.is_rollout_halted(view) else upgrades.finalizes_at(upgrade)
+    step = upgrades.step_in(upgrade, hosts, view)
+    due = 0.0 if upgrades.is_rollout_halted(view) else upgrades.finalizes_at(upgrade)
     return {
         "Version": upgrade.release,
         "Phase": upgrade.phase,
@@ -56,7 +56,7 @@ def _write(upgrade: Upgrade, hosts: list[Host], view: View) -> dict[str, Any]:
         # Nothing is under way, and nothing is going to be until a node comes or a user asks.
         "Idle": step == upgrades.Wait(),
         "Hold": upgrade.hold,
-        "AwaitsFleet": upgrade.awaits_fleet or upgrader.is_rollout_halted(view),
+        "AwaitsFleet": upgrade.awaits_fleet or upgrades.is_rollout_halted(view),
         "HealthySince": timestamp(upgrade.completed_at) if upgrade.completed_at else None,
         "FinalizesAt": timestamp(due) if due else None,
         "Nodes": [_write_node(upgrade, host, step) for host in hosts],
@@ -83,7 +83,7 @@ def _write_node(upgrade: Upgrade, host: Host, step: upgrades.Step) -> dict[str, 
 
 async def start(call: Call) -> Answer:
     asked, levels = read_request(Fields(await call.request.body.json()))
-    hosts = await upgrader.survey(call.node, call.control.view)
+    hosts = await survey(call.node, call.control.view)
     view = call.control.view
     planned = started(view, asked, hosts, levels)
     if call.request.query.flag("plan"):
@@ -98,7 +98,7 @@ async def start(call: Call) -> Answer:
 def started(view: View, asked: Upgrade, hosts: list[Host], levels: range) -> Upgrade:
     """Return the record that begins the upgrade. Raises ControlError."""
     assert view.state.cluster is not None
-    before, level = upgrader.stored(view), view.state.cluster.level
+    before, level = upgrades.stored(view), view.state.cluster.level
     upgrade = upgrades.start(before, asked, hosts, cluster_level=level, levels=levels)
     return replace(upgrade, created_at=view.now, updated_at=view.now)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -14,6 +13,7 @@ from swarmlet.api.backend import LocalNode
 from swarmlet.http.exchange import ApiError
 from swarmlet.http.upstream import Broken, fetch
 from swarmlet.model.fleet import FOLDER, PROCESS_SOCKET
+from swarmlet.util.modules import ModuleFailed, run_module
 
 #: For the process to answer, or to start after a change of the leader.
 STATE_SECONDS, RETRY_SECONDS = 3.0, 0.1
@@ -43,12 +43,12 @@ async def ask_hub(
 ) -> dict[str, Any]:
     """Send one request to the hub, from a process of its own. Raises ApiError."""
     order = {"Credentials": credentials, "Request": request, "Seconds": seconds}
-    command = sys.executable, "-Pm", "swarmlet.addons.fleet", "ask"
-    done = await trio.run_process(
-        command, stdin=json.dumps(order).encode(), capture_stdout=True, check=False
-    )
-    if done.returncode:
-        raise ApiError(500, "the process that asks the hub has failed; see the daemon's log")
+    try:
+        done = await run_module("swarmlet.addons.fleet", "ask", stdin=json.dumps(order).encode())
+    except ModuleFailed as exc:
+        raise ApiError(500, f"the hub cannot be asked: {exc}") from exc
+    if done.code:
+        raise ApiError(500, f"the process that asks the hub has failed: {done.last_error}")
     answer: dict[str, Any] = json.loads(done.stdout)
     if "Error" in answer:
         raise ApiError(answer["Status"], answer["Error"])

@@ -16,8 +16,8 @@ from typing import Any
 
 import trio
 
-from swarmlet.api.cluster import upgrader
 from swarmlet.api.cluster.upgrade import read_request, started
+from swarmlet.api.cluster.upgradesurvey import survey
 from swarmlet.api.convert.node import node_name, node_state
 from swarmlet.api.fleet.images import HubSource
 from swarmlet.api.fleet.records import fleet_of
@@ -28,7 +28,7 @@ from swarmlet.cluster.state import Draft
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, json_response
 from swarmlet.images.reference import Digest
-from swarmlet.manager import siteupgrades
+from swarmlet.manager import siteupgrades, upgrades
 from swarmlet.manager.errors import BadRequest, Conflicting
 from swarmlet.manager.siteupgrades import Order, Progress, Site, SiteNode, Start
 from swarmlet.manager.upgrades import UPGRADE_ID
@@ -45,7 +45,7 @@ def _site(view: View, problems: dict[str, str]) -> Site:
         SiteNode(node_name(one, one.id), one.facts.engine_version, node_state(one, view) == "down")
         for one in view.state.nodes.values()
     )
-    return Site(upgrader.stored(view), sorted(nodes, key=lambda node: node.name), problems)
+    return Site(upgrades.stored(view), sorted(nodes, key=lambda node: node.name), problems)
 
 
 async def take_step(call: Call) -> Answer:
@@ -81,7 +81,7 @@ def _write(progress: Progress, missing: list[Package]) -> dict[str, Any]:
 
 async def _start(call: Call, asked: Upgrade, levels: range) -> tuple[Progress, list[Package]]:
     """Also return the packages that must be fetched first."""
-    hosts = await upgrader.survey(call.node, call.view)
+    hosts = await survey(call.node, call.view)
     for host in hosts:
         if host.report is not None and not host.report.current:
             reason = f"{host.name} was installed by pip; install a package there"
@@ -104,7 +104,7 @@ async def _start(call: Call, asked: Upgrade, levels: range) -> tuple[Progress, l
 
 
 async def forget_order(call: Call) -> Answer:
-    if (upgrade := upgrader.stored(call.view)) is not None and upgrade.order:
+    if (upgrade := upgrades.stored(call.view)) is not None and upgrade.order:
         await call.control.change(lambda view, draft: release_upgrade(draft))
     return Response(204)
 

@@ -9,7 +9,6 @@
     metrics.py      the conditions and other figures in Prometheus' format                (pure)
     routes.py       collects what is known, and serves the result
     alerts.py       the API of alerts, which daemon/alerting.py sends
-    incidents.py    when an alert sends a message, retries it, or leaves it to another    (pure)
     messages.py     what a message says                                                   (pure)
     delivery.py     starts the process that sends one (addons/alerts)
 

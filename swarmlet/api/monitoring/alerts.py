@@ -33,8 +33,7 @@ from swarmlet.model import Alert, Table
 from swarmlet.model.objects import SINCE
 from swarmlet.model.validation import check_name
 lazy from swarmlet.api.monitoring.delivery import deliver
-lazy from swarmlet.api.monitoring.incidents import has_news
-lazy from swarmlet.api.monitoring.messages import write_incident, write_test
+lazy from swarmlet.api.monitoring.messages import has_news, write_incident, write_test
 lazy from swarmlet.model.alerts import WEBHOOKS, check_url, scheme_of, shown_url
 
 _PATH = "/swarmlet/alerts"

@@ -5,13 +5,26 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from swarmlet.api.monitoring.incidents import Message
 from swarmlet.api.monitoring.site import Severity, duration
 from swarmlet.docker.times import timestamp
 from swarmlet.model import Incident
+from swarmlet.util.records import dataclass
 
 #: Incidents that the text describes. The JSON has all.
 DESCRIBED_MAX = 10
+
+
+def has_news(incident: Incident) -> bool:
+    return incident.told < incident.severity or bool(incident.completed_at)
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """Without incidents it is a heartbeat."""
+
+    incidents: tuple[Incident, ...] = ()
+    dropped: int = 0  # incidents that began and ended without a message
+    unlisted: int = 0  # conditions that have lasted, and wait for room
 
 
 def write_incident(incident: Incident) -> dict[str, Any]:

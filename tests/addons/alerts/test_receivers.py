@@ -11,8 +11,7 @@ import pytest
 
 from swarmlet.addons.alerts import receivers
 from swarmlet.api.monitoring.delivery import deliver
-from swarmlet.api.monitoring.incidents import Message
-from swarmlet.api.monitoring.messages import write_message
+from swarmlet.api.monitoring.messages import Message, write_message
 from swarmlet.model import Incident
 from tests.addons.alerts.webhook import on_loopback
 

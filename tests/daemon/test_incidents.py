@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from swarmlet.api.monitoring.incidents import INCIDENTS_MAX, OutageTracker, Tracker
 from swarmlet.api.monitoring.messages import write_message
 from swarmlet.api.monitoring.site import Condition, Severity
 from swarmlet.cluster.state import CHANGE_BYTES_MAX
+from swarmlet.daemon.incidents import INCIDENTS_MAX, OutageTracker, Tracker
 from swarmlet.model import Alert, AlertState
 from swarmlet.util.codec import pack
 

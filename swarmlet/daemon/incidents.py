@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from swarmlet.api.backend import AlertFailure
+from swarmlet.api.monitoring.messages import Message, has_news
 from swarmlet.api.monitoring.site import Condition, Severity
 from swarmlet.model import Alert, AlertState, Incident
 from swarmlet.util.records import dataclass
@@ -44,19 +45,6 @@ def look_seconds(alert: Alert) -> float:
 def is_silenced(alert: Alert, condition: str, wall: float) -> bool:
     patterns = "", condition, condition.partition("/")[0]
     return any(alert.silences.get(pattern, 0.0) > wall for pattern in patterns)
-
-
-def has_news(incident: Incident) -> bool:
-    return incident.told < incident.severity or bool(incident.completed_at)
-
-
-@dataclass(frozen=True, slots=True)
-class Message:
-    """Without incidents it is a heartbeat."""
-
-    incidents: tuple[Incident, ...] = ()
-    dropped: int = 0  # incidents that began and ended without a message
-    unlisted: int = 0  # conditions that have lasted, and wait for room
 
 
 class Tracker:
