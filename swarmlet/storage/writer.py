@@ -76,6 +76,8 @@ class Fetch(NamedTuple):
 class Session:
     comparison: Comparison | None
     version: int = 0
+    #: It has all that was acknowledged before the writer started. Suspect blocks are no newer.
+    has_earlier_writes: bool = False
     #: The position at which the replica became equal, and since which it counts; 0 before.
     equal_at: int = 0
     asked: int = 0  # the position of the last flush that was sent
@@ -118,6 +120,7 @@ class Writer:
         self._to_record: Generation | None = None
         self._record_from = 0
         self._has_new_session = True
+        self._header_at_start = copy.header
         self._is_scrubbing = False
         self._scrub_at = 0  # the next block of a scrub without replicas
         self.growth_error = ""
@@ -375,16 +378,26 @@ class Writer:
         is_outdated = welcome.history is not None and welcome.history.lacks(self._confirmed)
         if is_outdated or (self._record.formatted and not welcome.is_complete):
             remote.is_given_up = True  # it lacks acknowledged writes, and must not be promoted
-        if remote.is_given_up or not self._marks_suffice(node, welcome):
+        is_intact = welcome.is_complete and self._marks_suffice(node, welcome)
+        if is_outdated or not is_intact:
             copy.store(up_to_date=tuple(one for one in copy.header.up_to_date if one != node))
         comparison = Comparison(deque(regions), budget=self._budget(is_scrub=False))
-        remote.session = Session(comparison, welcome.version)
+        has_earlier_writes = is_intact and self._has_earlier_writes(node, welcome)
+        remote.session = Session(comparison, welcome.version, has_earlier_writes)
         self._raise_from, self._has_new_session = 0, True
         if welcome.version:
             begin = Begin(self._confirmed if is_listed else NO_GENERATION)
             self._network.send(node, protocol.BEGIN, protocol.VERSION, 0, pack(begin))
         self._network.send(node, protocol.GROW, copy.size)  # it may have grown since HELLO
         self._compare(node, remote.session)
+
+    def _has_earlier_writes(self, node: str, welcome: Welcome) -> bool:
+        header, theirs = self._header_at_start, welcome.history
+        return (
+            node in header.up_to_date
+            and theirs is not None
+            and not theirs.lacks(header.history.latest)
+        )
 
     def _marks_suffice(self, node: str, welcome: Welcome) -> bool:
         header = self._copy.header
@@ -444,7 +457,7 @@ class Writer:
         """The block differs at *node*. If ours may be the bad one, that one is looked at first."""
         copy = self._copy
         data = copy.block(block)
-        if data is None or (node in copy.header.up_to_date and copy.is_suspect(block, data)):
+        if data is None or (session.has_earlier_writes and copy.is_suspect(block, data)):
             self._fetch(node, session, block, is_compared=True)
         else:
             self._send_block(node, session, block, data)
@@ -516,7 +529,7 @@ class Writer:
         elif ours is None:
             is_better = fetch.is_trusted or copy.is_original(block, theirs)
         else:  # if it is not damaged, it differs by a write that was never acknowledged
-            is_unchanged = fetch.is_trusted and copy.matches_checksum(block, theirs)
+            is_unchanged = session.has_earlier_writes and copy.matches_checksum(block, theirs)
             is_better = is_unchanged and copy.is_suspect(block, ours)
         if is_better:
             copy.repair(block, theirs)

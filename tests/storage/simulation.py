@@ -218,6 +218,11 @@ class Node:
     def lose_power(self) -> None:
         self.kill()
         rng = self.world.rng
+        images = [node.image[1].latest for node in self.world.nodes.values() if node.image]
+        if self.copy and self.copy.header.history.latest in images:
+            # An image of the present generation cannot be told from a copy that is up to date, so
+            # its old block would be taken for the repair of a suspect one.
+            self.files[2].sync()
         for file in self.files:
             file.lose_power(rng)
         while len(self.records) > 1 and self.records[-2].formatted and rng.randrange(3):

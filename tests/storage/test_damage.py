@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
@@ -128,8 +129,11 @@ def test_a_write_beside_the_damage_does_not_hide_it(rotten: int) -> None:
     assert (counts(nodes[rotten]), counts(nodes[1 - rotten])) == ((1, 0), (0, 0))
 
 
+@pytest.mark.parametrize("is_late", [False, True])
 @pytest.mark.parametrize("end", [Node.kill, Node.lose_power])
-def test_rot_in_a_marked_region_does_not_overwrite_the_good_copy_after_a_restart(end) -> None:
+def test_rot_in_a_marked_region_does_not_overwrite_the_good_copy_after_a_restart(
+    end: Callable[[Node], None], is_late: bool
+) -> None:
     world, nodes = filled()
     damage(nodes[0], BLOCK)
     write(nodes[0], 0, b"\0new")
@@ -137,8 +141,12 @@ def test_rot_in_a_marked_region_does_not_overwrite_the_good_copy_after_a_restart
     good = contents(nodes[1])
     for node in nodes:
         end(node)
-    for node in nodes:
-        node.start()
+    nodes[0].start()
+    if is_late:  # the writer goes on without the replica
+        world.run_calmly(20)
+        write(nodes[0], 0, b"\0now")
+        good = b"\0now" + good[SECTOR:]
+    nodes[1].start()
     world.run_calmly(10)
     assert [contents(node) for node in nodes] == [good, good]
 

@@ -207,8 +207,8 @@ REMOVALS: dict[str, list[Edit]] = {
         (Writer, "_send_block", "if is_damaged and", "if False and")
     ],
     "10: only a copy that is up to date repairs a suspect block": [
-        (Writer, "_make_equal", "node in copy.header.up_to_date and", ""),
-        (Writer, "_take_fetched", "fetch.is_trusted and copy.matches", "copy.matches"),
+        (Writer, "_make_equal", "session.has_earlier_writes and", ""),
+        (Writer, "_take_fetched", "session.has_earlier_writes and", ""),
     ],
 }
 
