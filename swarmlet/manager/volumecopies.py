@@ -407,6 +407,6 @@ def state_of_copy(storage: Storage, volume: ReplicatedVolume, node: NodeId) -> s
         return "in sync"
     report = storage.report(volume, volume.writer)
     percent = report.progress.get(node) if report else None
-    if percent is not None:
+    if percent is not None and not storage.has_failed(volume, volume.writer):
         return f"catching up, {percent}%"
     return "inconsistent" if storage.is_inconsistent(volume, node) else "out of sync"
