@@ -222,6 +222,13 @@ example_programs() {
   from_forge build/examples redis-server=8 mosquitto=2 || say "no Redis and Mosquitto: the manual's examples are skipped"
 }
 
+# backup_programs: the newest restic, and rclone to serve repositories, into build/backups.
+backup_programs() {
+  [ ! -x build/backups/bin/rclone ] || return 0
+  say "making build/backups"
+  from_forge build/backups restic rclone || say "no rclone to be had: the tests of remote repositories are skipped"
+}
+
 # kubelet_program: Kubernetes' kubelet, for tests/cri, into build/kubernetes. conda-forge has it for x86-64 only.
 kubelet_program() {
   [ ! -x build/kubernetes/bin/kubelet ] || return 0

@@ -3,65 +3,25 @@
 from __future__ import annotations
 
 import time
-from contextlib import contextmanager
 
-from swarmlet.cli.app import App, Failure, Misuse, emit
-from swarmlet.cli.common import document_format_option, format_option, quiet_option, read_password
-from swarmlet.cli.declare import File, Parsed, argument, command, option, pass_app
+from swarmlet.cli.app import App, Failure, emit
+from swarmlet.cli.backup_repository import id_option, opened, repository_options
+from swarmlet.cli.backup_site import restore_site as restore_site
+from swarmlet.cli.common import document_format_option, format_option, quiet_option
+from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import ago, date_of, facts, parse_time, show, show_documents
-from swarmlet.cli.swarm import ADVERTISE, LISTEN
 from swarmlet.docker.times import duration
 from swarmlet.util.numerals import parse_duration
-lazy from swarmlet.addons.backups import catalog, restoring
-lazy from swarmlet.addons.backups.restic import BackupError, Restic
-lazy from swarmlet.fields.errors import SpecError
+lazy from swarmlet.addons.backups import catalog, contents
 lazy from swarmlet.model import backups
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
     from typing import IO, Any
 
 PATH = "/swarmlet/backup/schedule"
 KEEP = "last=24,daily=7,weekly=4"
 COLUMNS = (("ID", "ID"), ("CREATED", "CreatedAt"), ("OUTCOME", "Outcome"), ("SWARM", "Swarm"))
-
-
-def _repository_options[F: Callable[..., Any]](flag: str) -> Callable[[F], F]:
-    where = "Repository of restic's: a directory, or an address such as s3:… or sftp:…."
-    secret = "File with the repository's password; - is standard input."
-    variables = "File with credentials, in lines such as AWS_ACCESS_KEY_ID=…."
-    options = (
-        option("--env-file", type=File("rb"), metavar="FILE", help=variables),
-        option("--password-file", type=File("rb"), required=True, metavar="FILE", help=secret),
-        option(flag, "repository", required=True, metavar="REPOSITORY", help=where),
-    )
-
-    def add(function: F) -> F:
-        for one in options:
-            one(function)
-        return function
-
-    return add
-
-
-_id_option = option("--id", "run", metavar="ID", help="Backup to use (default: the newest).")
-
-
-@contextmanager
-def _opened(repository: str, password: IO[bytes], env_file: IO[bytes] | None) -> Iterator[Restic]:
-    # Restic strips its own password files too, so the same file works with both programs.
-    secret = read_password(password, "--password-file").strip()
-    lines = read_password(env_file, "--env-file").splitlines() if env_file else []
-    pairs = [line.strip().removeprefix("export ").partition("=") for line in lines]
-    variables = {name: it.strip("\"'") for name, _, it in pairs if name[:1] not in ("", "#")}
-    try:
-        backups.check_access(repository, secret, variables)
-        yield Restic(repository, secret, variables)
-    except SpecError as exc:
-        raise Misuse(str(exc)) from None
-    except (BackupError, PermissionError, NotADirectoryError) as exc:
-        raise Failure(str(exc)) from None
 
 
 def _parse_keep(text: str) -> dict[str, int]:
@@ -73,7 +33,7 @@ def _parse_keep(text: str) -> dict[str, int]:
 
 
 @command()
-@_repository_options("--to")
+@repository_options("--to")
 @option(
     "--every",
     type=Parsed(parse_duration, "duration"),
@@ -105,7 +65,7 @@ def schedule(
     """
     if backups.is_directory(repository):  # it would be created here, and used there
         app.require_local("a schedule to a directory", "run this on the manager that has it")
-    with _opened(repository, password_file, env_file) as restic:
+    with opened(repository, password_file, env_file) as restic:
         backups.check_timing(every / 1e9, keep)
         swarm = app.client.get("/info")["Swarm"]
         if not swarm["ControlAvailable"]:
@@ -195,7 +155,7 @@ def now(app: App) -> None:
 
 
 @command()
-@_repository_options("--from")
+@repository_options("--from")
 @format_option
 @quiet_option
 def ls(
@@ -205,7 +165,7 @@ def ls(
 
     swarmlet backup ls --from /mnt/usb/site --password-file password
     """
-    with _opened(repository, password_file, env_file) as restic:
+    with opened(repository, password_file, env_file) as restic:
         restic.identify()
         found = catalog.manifests(restic.snapshots())
     rows = [
@@ -221,8 +181,8 @@ def ls(
 
 
 @command()
-@_repository_options("--from")
-@_id_option
+@repository_options("--from")
+@id_option
 @option("--of-node", metavar="NODE", help="Node that had the volume, if several had that name.")
 @option("--as", "new_name", metavar="NAME", help="Restore it under another name.")
 @argument("name", metavar="VOLUME")
@@ -243,53 +203,13 @@ def restore_volume(
 
     swarmlet backup restore-volume data --from /mnt/usb/site --password-file password
     """
-    with _opened(repository, password_file, env_file) as restic:
-        manifest = restoring.find_backup(restic, run)
+    with opened(repository, password_file, env_file) as restic:
+        manifest = contents.find_backup(restic, run)
         saved = [one for one in manifest.volumes if one.name == name and one.snapshot]
         found = [one for one in saved if of_node in (None, one.node, one.hostname)]
         if len(found) != 1:
             nodes = ", ".join(one.hostname for one in saved)
             hint = f"it of {nodes}: choose with --of-node" if saved else "no files of it"
             raise Failure(f"volume {name}: backup {manifest.run} has {hint}")
-        restoring.restore_volume(app.client, restic, found[0], new_name or name)
+        contents.restore_volume(app.client, restic, found[0], new_name or name)
     emit(f"Restored volume {new_name or name} from backup {found[0].run}.")
-
-
-@command()
-@_repository_options("--from")
-@_id_option
-@option(
-    "--replace-nodes",
-    is_flag=True,
-    help="All other nodes are lost too: remove them, and run their replicas on this host.",
-)
-@ADVERTISE
-@LISTEN
-@pass_app
-def restore_site(
-    app: App,
-    repository: str,
-    password_file: IO[bytes],
-    env_file: IO[bytes] | None,
-    run: str | None,
-    replace_nodes: bool,
-    advertise_addr: str,
-    listen_addr: str,
-) -> None:
-    """Restore the volumes and the swarm from a repository, on a host that is in no swarm.
-
-    The host becomes the manager that made the backup, as with `swarmlet restore`.
-
-    swarmlet backup restore-site --from /mnt/usb/site --password-file password
-    """
-    addresses = {"advertise": advertise_addr or None, "listen": listen_addr or None}
-    with _opened(repository, password_file, env_file) as restic:
-        manifest = restoring.find_backup(restic, run)
-        restored = restoring.restore_site(app.client, restic, manifest, addresses, emit)
-        if replace_nodes:
-            restoring.take_over(app.client, manifest.node, restored, emit)
-        is_alone = len(app.client.get("/nodes")) == 1
-        restoring.restore_replicated(app.client, restic, manifest, emit, is_alone=is_alone)
-    emit(f"The swarm is restored from backup {manifest.run}. See `swarmlet service ls`.")
-    if app.client.get("/swarm")["Spec"]["EncryptionConfig"]["AutoLockManagers"]:
-        emit("So is the unlock key, which the next start asks for: see `swarmlet unlock-key` now.")

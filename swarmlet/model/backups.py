@@ -54,6 +54,12 @@ def check_timing(every: float, keep: Mapping[str, int]) -> None:
         raise SpecError("keep", reason)
 
 
+def bound_directory(options: Mapping[str, str]) -> str:
+    """Return the directory that a volume with these options is a bind mount of, or ""."""
+    is_bind = not {"bind", "rbind"}.isdisjoint(options.get("o", "").split(","))
+    return options.get("device", "") if is_bind else ""
+
+
 def volume_key(node: str, name: str) -> str:
     """A short key for a volume in the schedule's record. A replicated one has no *node*."""
     return hashlib.blake2b(f"{node}/{name}".encode(errors="replace"), digest_size=6).hexdigest()

@@ -659,6 +659,18 @@ class BackupSchedule:
     last: BackupResult | None = None
     complete_at: float = 0.0  # when the last complete run began
     saved: Mapping[str, float] = frozendict()  # when each volume was saved last, by volume_key()
+    #: These three name directories of bind mounts by their paths, and volumes by their names.
+    included: tuple[str, ...] = ()
+    excluded: tuple[str, ...] = ()
+    undecided: tuple[str, ...] = ()  # the last run found them in neither list, and left them out
+    saves_devices: bool = False  # local volumes with a `device` need not be included by name
+    read_limit: int | None = None  # bytes that may be read back in a day
+    size: int = 0  # of the repository's data, when a share was read back last
+    shares_read: int = 0
+    read_at: float = 0.0
+    verified_at: float = 0.0  # when `backup verify` last found a backup whole
+    damaged: tuple[str, ...] = ()  # the backups that lack data
+    bad_packs: tuple[str, ...] = ()  # damaged files of the repository that could not be removed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

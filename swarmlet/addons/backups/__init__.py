@@ -3,7 +3,8 @@
     restic.py     calls restic
     catalog.py    pure: what a repository holds, what may be removed, what a restore takes
     saving.py     one run; a manager starts it as a process of its own (__main__.py)
-    restoring.py  a volume or a whole site, for the command line
+    contents.py   finds a backup, and restores one volume or directory
+    restoring.py  restores a whole site
 
 A run streams the state and each volume into `restic backup --stdin`, as the same files that
 `swarmlet backup` and `swarmlet volume backup` write. Restic takes the end of its input for success,

@@ -6,6 +6,7 @@ Every snapshot has the tags `swarmlet`, `cluster=ID` and `run=ID`. A manifest al
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -16,7 +17,8 @@ from typing import Any
 from swarmlet.util.records import dataclass
 
 TAG = "swarmlet"
-FORMAT = 1
+FORMAT = 2
+_SINCE_2 = frozenset({"directories", "is_live"})
 MANIFEST_FILE, STATE_FILE = "manifest.json", "swarm.backup"
 #: Snapshots without a manifest may be of a run that is still going on, for this many seconds.
 UNFINISHED_SECONDS = 2 * 86_400
@@ -41,6 +43,8 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Volume:
+    """A volume, or the directory of a bind mount, whose name is its absolute path."""
+
     name: str
     node: str  # "" for a replicated volume, which is saved once
     hostname: str
@@ -48,10 +52,21 @@ class Volume:
     labels: Mapping[str, str] = field(default_factory=dict)
     options: Mapping[str, str] = field(default_factory=dict)
     run: str = ""  # that saved it; "" if none could
-    snapshot: str = ""  # "" also if its files are on another file system, which is only mounted
+    snapshot: str = ""  # "" also if it is excluded, or its files are on a file server
+    is_live: bool = False  # it was read while it could change, for lack of room for a copy
+
+    @property
+    def is_directory(self) -> bool:
+        return self.name.startswith("/")
+
+    @property
+    def title(self) -> str:
+        return f"{'directory' if self.is_directory else 'volume'} {self.name}"
 
     @property
     def file(self) -> str:
+        if self.is_directory:
+            return f"{self.node}-{hashlib.sha256(self.name.encode()).hexdigest()[:16]}.tar"
         return f"{self.node or 'replicated'}-{self.name[:200]}.tar"
 
 
@@ -61,9 +76,18 @@ class Manifest:
     node: str  # the manager whose identity is in the state
     state: str  # its snapshot
     volumes: tuple[Volume, ...]
+    directories: tuple[Volume, ...] = ()
 
     def write(self) -> bytes:
-        return json.dumps({"format": FORMAT, **asdict(self)}).encode()
+        """Format 1 if that can say it all, so that the first release can still restore it."""
+        found = asdict(
+            self,
+            dict_factory=lambda pairs: {
+                key: value for key, value in pairs if value or key not in _SINCE_2
+            },
+        )
+        is_new = any(_SINCE_2 & one.keys() for one in (found, *found["volumes"]))
+        return json.dumps({"format": FORMAT if is_new else 1, **found}).encode()
 
     @classmethod
     def read(cls, content: bytes) -> Manifest:
@@ -72,7 +96,9 @@ class Manifest:
             found = json.loads(content)
             if found.pop("format") > FORMAT:
                 raise ValueError("a newer release of swarmlet wrote it")
-            return cls(**found | {"volumes": tuple(Volume(**one) for one in found["volumes"])})
+            for key in ("volumes", "directories"):
+                found[key] = tuple(Volume(**one) for one in found.get(key, ()))
+            return cls(**found)
         except (KeyError, TypeError, AttributeError) as exc:
             raise ValueError(repr(exc)) from None
 

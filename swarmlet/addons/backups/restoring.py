@@ -1,87 +1,21 @@
-"""Restores a volume or a whole site from a repository, through the daemon's API."""
+"""Restores a whole site from a repository, through the daemon's API."""
 
 from __future__ import annotations
 
 import base64
-import secrets
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 
 from swarmlet.addons.backups import catalog
-from swarmlet.addons.backups.catalog import Manifest, Snapshot, Volume
+from swarmlet.addons.backups.catalog import Manifest, Volume
+from swarmlet.addons.backups.contents import (
+    local_volumes,
+    remove_volumes,
+    restore_replicated_volume,
+    restore_volume,
+)
 from swarmlet.addons.backups.restic import BackupError, Restic
 from swarmlet.client.sync import Client, ClientError
-
-REPLICATED = "/swarmlet/replicated-volumes"
-
-
-def read_manifest(restic: Restic, snapshot: Snapshot) -> Manifest:
-    try:
-        return Manifest.read(b"".join(restic.read(snapshot.id, catalog.MANIFEST_FILE)))
-    except ValueError as exc:
-        raise BackupError(f"backup {snapshot.value('run')} cannot be read: {exc}") from None
-
-
-def find_backup(restic: Restic, run: str | None) -> Manifest:
-    """Return the backup *run*, or else the newest."""
-    restic.identify()
-    found = [
-        one for one in catalog.manifests(restic.snapshots()) if run in (None, one.value("run"))
-    ]
-    if not found:
-        raise BackupError("the repository has no such backup; see `swarmlet backup ls`")
-    if len({one.value("cluster") for one in found}) > 1:
-        raise BackupError("the repository has backups of several swarms; choose one with --id")
-    return read_manifest(restic, found[-1])
-
-
-def _local_volumes(client: Client) -> set[str]:
-    return {row["Name"] for row in client.get("/volumes")["Volumes"] or ()}
-
-
-def restore_volume(client: Client, restic: Restic, volume: Volume, name: str) -> None:
-    """Fill the volume *name*, which must be new or empty, or a replicated one that is lost."""
-    if not volume.node and client.get("/info")["Swarm"].get("ControlAvailable"):
-        _restore_replicated(client, restic, volume, name)
-        return
-    is_new = name not in _local_volumes(client)
-    if is_new:
-        options = volume.options if volume.node else {}  # without a manager it becomes plain
-        body = {"Name": name, "Labels": volume.labels, "DriverOpts": options}
-        client.post("/volumes/create", body)
-    if not volume.snapshot:
-        return
-    try:
-        _fill(client, restic, volume, name)
-    except BaseException:
-        _remove(client, [name] if is_new else [])
-        raise
-
-
-def _fill(client: Client, restic: Restic, volume: Volume, name: str) -> None:
-    with closing(restic.read(volume.snapshot, volume.file)) as pieces:
-        b"".join(client.stream("PUT", f"/swarmlet/volumes/{name}/archive", pieces=pieces))
-
-
-def _restore_replicated(client: Client, restic: Restic, volume: Volume, name: str) -> None:
-    """Fill a new volume, and give it the *name* when it is whole, so no task sees a part of it.
-
-    The leader refuses that while any node may have a copy of a volume with that name.
-    """
-    known = {one["Name"]: one["Status"]["Health"] for one in client.get(REPLICATED)}
-    if name in _local_volumes(client) and known.get(name) != "unavailable":
-        _fill(client, restic, volume, name)  # refused unless it is empty
-        return
-    copy = f"{name[:150]}.restoring-{secrets.token_hex(4)}"
-    body = {"Name": copy, "Labels": volume.labels, "DriverOpts": volume.options}
-    client.post("/volumes/create", body)
-    try:
-        _fill(client, restic, volume, copy)
-        client.post(f"{REPLICATED}/{name}/replace", copy=copy)
-    except BaseException:
-        client.close()  # a connection may be in the middle of a call
-        _remove(client, [copy])
-        raise
 
 
 def restore_replicated(
@@ -108,7 +42,7 @@ def restore_replicated(
             )
         else:
             try:
-                _restore_replicated(client, restic, one, one.name)
+                restore_replicated_volume(client, restic, one, one.name)
             except (ClientError, BackupError) as exc:
                 failed.append(f"volume {one.name} is not restored: {exc}")
                 continue
@@ -117,12 +51,6 @@ def restore_replicated(
     if failed:
         advice = "the rest of the site is; go on with `swarmlet backup restore-volume`"
         raise BackupError("; ".join([*failed, advice]))
-
-
-def _remove(client: Client, names: Iterable[str]) -> None:
-    for name in names:
-        with suppress(ClientError):
-            client.delete(f"/volumes/{name}")
 
 
 def restore_site(
@@ -139,7 +67,7 @@ def restore_site(
     if not _is_in_no_swarm(client):
         raise BackupError("this host is in a swarm; a site is restored on a host that is in none")
     chosen, left = catalog.volumes_for_host(manifest)
-    before = _local_volumes(client)
+    before = local_volumes(client)
     for one in left:
         if one.node == manifest.node and one.is_used and one.name not in before:
             raise BackupError(
@@ -161,7 +89,7 @@ def restore_site(
     except BackupError, ClientError:
         with suppress(ClientError):
             if _is_in_no_swarm(client):  # so that the command can be repeated
-                _remove(client, {one.name for one in chosen} - before)
+                remove_volumes(client, {one.name for one in chosen} - before)
         raise
     for one in left:
         why = "another volume has its name" if one.run else "it is not in the backup"

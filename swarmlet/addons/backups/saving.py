@@ -10,8 +10,8 @@ from typing import Any
 
 from swarmlet.addons.backups import catalog
 from swarmlet.addons.backups.catalog import Manifest, Snapshot, Volume
+from swarmlet.addons.backups.contents import read_manifest
 from swarmlet.addons.backups.restic import BackupError, Restic
-from swarmlet.addons.backups.restoring import read_manifest
 from swarmlet.client.sync import Client, ClientError, Refused
 from swarmlet.model.backups import COMPLETE, PARTIAL, volume_key
 
