@@ -39,8 +39,8 @@ MAY_IMPORT = {
     "network": "engine.records engine.templates engine.host engine.cdifiles "
     "overlay cluster model runtime images docker",
     "engine": "storage.control overlay network model runtime images docker",
-    "agent": "storage.control engine network overlay cluster model transport identity runtime "
-    "images docker",
+    "agent": "storage.control storage.copy engine network overlay cluster model transport identity "
+    "runtime images docker",
     "build": "engine images runtime model grpc docker",
     "http": "model docker",
     "client": "http",

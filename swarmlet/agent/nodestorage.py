@@ -99,7 +99,7 @@ class NodeStorage:
     def report(self) -> StorageReport | None:
         """Return None while the copies on the disk are not known yet."""
         controller = self._controller
-        if controller is None and self._has_files:
+        if self._has_files and (controller is None or controller.leftovers is None):
             return None
         if trio.current_time() >= self._looked_at + LOOK_EVERY:
             self._look()
@@ -110,6 +110,7 @@ class NodeStorage:
             free_bytes=rounded(max(0, self._free_bytes - controller.reserved_bytes)),
             unable=self._unable or controller.error,
             displaced=frozendict(controller.displaced.kept),
+            leftovers=controller.leftovers or (),
         )
 
     def _look(self) -> None:

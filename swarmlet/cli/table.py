@@ -371,6 +371,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "restore": ("volume:restore", "Create a volume from such an archive"),
             "move": ("volume_move:move", "Move a volume and its replicas to another node"),
             "update": ("volume_update:update", "Change the copies or the size of a volume"),
+            "adopt": ("volume_update:adopt", "Take over a copy that an earlier swarm has left"),
             "promote": ("volume_update:promote", "Use another copy of a volume, even a stale one"),
             "rm": ("volume:rm", "Remove volumes"),
             "prune": (f"{_PRUNE}:prune_volumes", "Remove unused volumes"),

@@ -240,3 +240,24 @@ def promote(app: App, name: str, node: str, force: bool, allow_inconsistent: boo
     if lost := app.client.post(path, node=own_or(app, node), **flags)["Lost"]:
         complain(f"swarmlet: lost: {lost}")
     emit(name)
+
+
+@command()
+@option("--name", "new_name", default="", help="Give the volume this name.")
+@argument("name", metavar="VOLUME")
+@argument("node", default="")
+@pass_app
+def adopt(app: App, name: str, node: str, new_name: str) -> None:
+    """Make a replicated volume of a copy that this swarm does not know, as after `leave`.
+
+    Run it on a manager. It takes the newest copy, or that on NODE, and rebuilds the others from it.
+
+    swarmlet volume adopt data
+    """
+    if not name or "/" in name:
+        raise Misuse("give the name of a volume")
+    asked = {"node": node and own_or(app, node), "name": new_name}
+    name = app.client.post(f"{REPLICATED}/{name}/adopt", **asked)["Name"]
+    writer = app.client.get(f"{REPLICATED}/{name}")["Status"]["Node"]
+    complain(f"swarmlet: the copy on node {writer} is used")
+    emit(name)

@@ -287,7 +287,9 @@ class _Planner:
         """The record after one change toward *target*. Without a target, the writer stays."""
         storage, view = self._storage, self._view
         if not volume.writer:
-            if not target or view.awaits_hosts() or storage.why_no_copy(volume, target):
+            if not target or storage.awaits_disks() or storage.why_not_new(volume.name):
+                return volume
+            if storage.why_no_copy(volume, target):
                 return volume
             return volumecopies.place(storage, volume, target, self._candidates(group))
         if storage.is_in_doubt(volume):

@@ -14,17 +14,20 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
+from functools import cached_property
 
 from swarmlet.manager import levels
 from swarmlet.manager.filters import why_away
 from swarmlet.manager.hostconflicts import name_of
 from swarmlet.manager.view import View
 from swarmlet.model import Availability, Connection, NodeId, ReplicatedVolume
-from swarmlet.model.replicatedvolumes import CopyReport
+from swarmlet.model.replicatedvolumes import CopyReport, Leftover
 
 #: Seconds for which a node is down before its copies are rebuilt elsewhere. If it is back sooner,
 #: it only has to fetch the blocks that have changed.
 REBUILD_AFTER = 600.0
+#: Seconds for which new volumes wait for a new node to report its disk.
+NEW_SECONDS = 30.0
 #: The most nodes in a record: three copies, and as many that are being replaced.
 NODES_MAX = 6
 
@@ -61,6 +64,44 @@ class Storage:
 
     def report(self, volume: ReplicatedVolume, node: NodeId) -> CopyReport | None:
         return self._reports.get((node, volume.id))
+
+    @cached_property
+    def leftovers(self) -> list[tuple[NodeId, Leftover]]:
+        """The copies that belong to no volume of this swarm, the newest first."""
+        state = self.view.state
+        found = [
+            (node, one)
+            for node, report in sorted(self.view.storage.items())
+            for one in report.leftovers
+            if node in state.nodes and one.volume not in state.volumes
+        ]
+        # Only copies of one volume can be compared by their numbers; clocks may have been wrong.
+        newest = {one.volume: one.written_at for _, one in sorted(found, key=_written_at)}
+        return sorted(
+            found,
+            key=lambda it: (newest[it[1].volume], it[1].epoch, it[1].generation, _written_at(it)),
+            reverse=True,
+        )
+
+    def why_not_new(self, name: str) -> str:
+        """Say why no new, empty volume may get *name*; "" if it may."""
+        for node, one in self.leftovers:
+            if one.original_name == name and one.is_whole:
+                return (
+                    f"node {self.name(node)} has a copy of it that this swarm does not know; "
+                    f"`swarmlet volume adopt {name}` takes that over, and `swarmlet volume rm "
+                    f"{one.name}` there deletes it"
+                )
+        return ""
+
+    def awaits_disks(self) -> bool:
+        """Whether a node that has just joined is still looking at its copies."""
+        view = self.view
+        return view.awaits_hosts() or any(
+            id_ not in view.storage and node.facts.schema >= levels.RELEASE_1_1
+            for id_, node in view.state.nodes.items()
+            if self.is_connected(id_) and view.now < node.created_at + NEW_SECONDS
+        )
 
     def holders(self, volume: ReplicatedVolume) -> list[NodeId]:
         """The nodes that report a copy, whether or not the record names them."""
@@ -146,6 +187,10 @@ class Storage:
     def preference(self, node: NodeId) -> tuple[int, int, NodeId]:
         """Sorts the nodes with few copies and much room first."""
         return self._counts[node], -self.free_bytes(node), node
+
+
+def _written_at(found: tuple[NodeId, Leftover]) -> float:
+    return found[1].written_at
 
 
 def changed(before: ReplicatedVolume, after: ReplicatedVolume, now: float) -> ReplicatedVolume:
@@ -342,7 +387,8 @@ def why_unavailable(storage: Storage, volume: ReplicatedVolume) -> str:
     """Say why no node can mount the volume now, and what to do; "" if its writer can."""
     writer, promote = storage.name(volume.writer), f"`swarmlet volume promote {volume.name} NODE`"
     if not volume.writer:
-        return f"no node can hold it: {refusals(storage, volume)}"
+        reason = storage.why_not_new(volume.name)
+        return reason or f"no node can hold it: {refusals(storage, volume)}"
     if storage.is_in_doubt(volume):
         return (
             "the managers were recovered and cannot tell which copy is the newest; bring all its "

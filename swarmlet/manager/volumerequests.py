@@ -32,6 +32,7 @@ from swarmlet.model import (
     Task,
 )
 from swarmlet.model.replicatedvolumes import (
+    COPIES_MAX,
     NAME,
     VOLUMES_MAX,
     has_slot,
@@ -106,6 +107,8 @@ def create(view: View, draft: Draft, asked: ReplicatedVolume, near: NodeId) -> s
     check_room(state)
     if holder := Mounts(view).plain.get(name):
         raise name_taken(name, holder)
+    if reason := storage.why_not_new(name):
+        raise Conflicting(f"volume {name} is not created: {reason}")
     volume = new_volume(asked.id, name, asked.labels, asked, view.now)
     able = [node for node in state.nodes if not storage.why_no_copy(volume, node)]
     if not able:
@@ -276,6 +279,58 @@ def promote(
             inconsistent_epoch=forced.epoch if loss.is_inconsistent else 0,
         )
     store(view, draft, volume, forced)
+    return name
+
+
+def adopt(view: View, draft: Draft, name: str, node: NodeId, new_name: str) -> str:
+    """Make a volume of the leftover copy *name*: the newest, or that on *node*. Return its name.
+
+    Its other copies are rebuilt from that one, as after a forced promotion.
+    """
+    state, storage = view.state, Storage(view)
+    levels.require(state, levels.RELEASE_1_1, "commands that adopt copies")
+    named = [
+        (at, one)
+        for at, one in storage.leftovers
+        if name in (one.name, one.original_name) and node in (NO_NODE, at)
+    ]
+    if not named:
+        raise NotFound("leftover copy", name)
+    if not (whole := [(at, one) for at, one in named if one.is_whole]):
+        raise BadRequest(f"the leftover copy of {name} was catching up, and is inconsistent")
+    writer, copy = whole[0]
+    if not storage.is_connected(writer):
+        raise Conflicting(f"node {storage.name(writer)} has the copy to use, and is not connected")
+    if not NAME.fullmatch(name := new_name or copy.original_name):
+        raise SpecError("Name", "a replicated volume needs a name of letters, digits and _.-")
+    if holder := Mounts(view).plain.get(name):
+        raise name_taken(name, holder)
+    others = {
+        at: one for at, one in storage.leftovers if one.volume == copy.volume and at != writer
+    }
+    asked = ReplicatedVolume(id="", name=name, copies=min(1 + len(others), COPIES_MAX))
+    if (waiting := by_name(state).get(name)) is not None:
+        if waiting.writer:
+            raise Conflicting(f"volume {name} exists; remove it, or give another name with --name")
+        draft.delete(asked := waiting)
+    else:
+        check_room(state)
+    epoch = max(one.epoch for one in (copy, *others.values())) + EPOCH_GAP
+    nodes = (writer, *others)[: volumecopies.NODES_MAX]
+    adopted = replace(
+        new_volume(copy.volume, name, asked.labels, asked, view.now),
+        size=max(asked.size, copy.size),
+        nodes=nodes,
+        in_sync=(writer,),
+        writer=writer,
+        epoch=epoch,
+        revision=1,
+        formatted=True,
+        cluster_epoch=state.cluster.epoch if state.cluster is not None else 0,
+        forced_epoch=epoch,
+        displaced=tuple(at for at in nodes[1:] if others[at].is_whole),
+    )
+    draft.put(adopted)
     return name
 
 

@@ -155,6 +155,21 @@ class CopyReport:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Leftover:
+    """A copy whose volume the swarm has no record of: it is from before a `leave`, or a restore."""
+
+    volume: str  # the id that it had
+    name: str  # on its node; it has a suffix if a volume of the swarm has the original one
+    original_name: str
+    size: int = 0
+    is_whole: bool = False
+    #: These three say which of several copies is the newest.
+    epoch: int = 0
+    generation: int = 0
+    written_at: float = 0.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StorageReport:
     """All that a node has to say about replicated volumes. Without one it gets no copy."""
 
@@ -163,3 +178,4 @@ class StorageReport:
     unable: str = ""  # why it cannot hold copies at all, such as "no /dev/fuse"
     #: The copies that forced promotions have displaced: each directory, with its volume's id.
     displaced: Mapping[str, str] = frozendict()
+    leftovers: tuple[Leftover, ...] = ()

@@ -48,7 +48,7 @@ REPAIRED_SECONDS = 7 * 86400.0
 UNKNOWN = 0xFFFFFFFF
 
 _SLOT_BYTES = 4096
-_MARKS_AT = 2 * _SLOT_BYTES
+HEADER_BYTES = _MARKS_AT = 2 * _SLOT_BYTES
 _SLOT = struct.Struct("<4sII")  # magic, CRC-32 and length of the record
 _MAGIC = b"SWV1"
 _CHECKSUM = struct.Struct("<I")
@@ -147,9 +147,7 @@ class Copy:
     def _load(self, volume: str) -> None:
         self._state.sync()  # what a killed process wrote is about to be relied on
         slots = [self._state.read(at, _SLOT_BYTES) for at in (0, _SLOT_BYTES)]
-        header = _header_in(slots[0]) or _header_in(slots[1])
-        if header is None or header.volume != volume:
-            header = Header(volume=volume)
+        header = read_header(volume, b"".join(slots))
         self.header, self.size = header, header.size
         self.damaged = dict(header.damaged)
         marks = self._state.read(_MARKS_AT, self.regions)
@@ -490,6 +488,12 @@ def _slot_of(header: Header) -> bytes:
     body = pack(header)
     assert len(body) <= _SLOT_BYTES - _SLOT.size
     return (_SLOT.pack(_MAGIC, zlib.crc32(body), len(body)) + body).ljust(_SLOT_BYTES, b"\0")
+
+
+def read_header(volume: str, start: bytes) -> Header:
+    """Return the header in the *start* of a file `state`; that of a new copy if it has none."""
+    header = _header_in(start[:_SLOT_BYTES]) or _header_in(start[_SLOT_BYTES:])
+    return header if header is not None and header.volume == volume else Header(volume=volume)
 
 
 def _header_in(slot: bytes) -> Header | None:

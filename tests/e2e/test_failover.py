@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from tests.e2e.cluster import Swarm, a_few_at_once, swarm
+from tests.e2e.cluster import CLEAR_TEXT, Swarm, a_few_at_once, swarm
 from tests.images.busybox import busybox_rootfs
 from tests.lab import Host, eventually
 
@@ -18,7 +18,9 @@ SERVER = "echo start >> /data/starts; sync; trap exit TERM; sleep 9999 & wait"
 
 
 async def status(host: Host) -> dict:
-    return json.loads((await host.api("GET", "/swarmlet/replicated-volumes/data")).body)["Status"]
+    answer = await host.api("GET", "/swarmlet/replicated-volumes/data")
+    assert answer.status == 200, answer.body
+    return json.loads(answer.body)["Status"]
 
 
 async def wait_for(host: Host, health: str, text: str = "") -> dict:
@@ -78,3 +80,28 @@ async def test_the_volume_and_its_task_follow_shutdowns_and_an_idle_volume_a_pow
         read = "swarmlet", "run", "--rm", "--network=none", "-v", "data:/data", "busybox"
         said = await eventually(partial(replica.run, *read, "cat", "/data/starts"))
         assert len(said.stdout.split()) == 3
+
+
+async def test_a_new_swarm_waits_for_the_copies_of_the_last_one_to_be_adopted() -> None:
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+        mount = "--mount=src=data,dst=/data,volume-opt=copies=2,volume-opt=size=64m"
+        await s.create("db", mount, "--update-monitor=1s", command=("sh", "-c", SERVER))
+        await wait_for(h1, "healthy")
+        for host in h2, h1:
+            await host.run("swarmlet", "leave", "--force")
+        await h1.run("swarmlet", "init", *CLEAR_TEXT)
+        await s.join(h2, "worker")
+        await s.create("db", mount, "--detach", command=("sh", "-c", SERVER))
+        await wait_for(h1, "unavailable", "`swarmlet volume adopt data`")
+        await eventually(
+            partial(h1.run, "swarmlet", "volume", "ls", "--all-nodes"),
+            until=lambda done: done.stdout.count("leftover copy") == 2,
+        )
+        await h1.run("swarmlet", "volume", "adopt", "data")
+        await eventually(partial(starts, h1), until=lambda count: count == 2)
+        await wait_for(h1, "healthy")
+        await eventually(
+            partial(h1.run, "swarmlet", "volume", "ls", "--all-nodes"),
+            until=lambda done: "leftover" not in done.stdout,
+        )

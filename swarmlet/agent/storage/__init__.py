@@ -7,6 +7,7 @@ the two, and is loaded only on a node that has a copy.
     controller.py   tells the storage process what to hold, removes discarded copies, and reports
     client.py       runs that process and talks to it
     writer.py       mounts one volume while this node is its writer, with engine/volumes/disks.py
+    leftovers.py    finds the copies that the swarm has no record of
     displaced.py    keeps the copies that a forced promotion has displaced, while there is room
     reports.py      (pure) what the leader is told of a copy
 

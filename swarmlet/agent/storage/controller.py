@@ -15,6 +15,7 @@ import trio
 
 from swarmlet.agent.storage.client import StorageClient, storage_process
 from swarmlet.agent.storage.displaced import DISPLACED, DisplacedCopies
+from swarmlet.agent.storage.leftovers import find_leftovers
 from swarmlet.agent.storage.reports import MountFacts, report_copy
 from swarmlet.agent.storage.writer import KEPT, Writer
 from swarmlet.cluster.assignment import Assignment
@@ -28,7 +29,7 @@ from swarmlet.engine.volumes.replicated import FOLDER
 from swarmlet.files.trees import remove_all
 from swarmlet.model import NodeId, ReplicatedVolume
 from swarmlet.model.nodefacts import storage_port
-from swarmlet.model.replicatedvolumes import CopyReport
+from swarmlet.model.replicatedvolumes import CopyReport, Leftover
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.storage.control import Desired, Identity, Peer, Record, Volume
 from swarmlet.util.boundary import Boundary
@@ -72,6 +73,7 @@ class StorageController:
         self._on_disk = set(os.listdir(self._folder)) if self._folder.is_dir() else set()
         self._on_disk.discard(DISPLACED)
         self.displaced = DisplacedCopies(self._folder)
+        self.leftovers: tuple[Leftover, ...] | None = None  # until the first look
         self._set_aside: dict[str, int] = {}  # the forced epoch for which that was last done
         self._deleting: set[str] = set()
         self._logged: dict[str, object] = {}
@@ -223,6 +225,7 @@ class StorageController:
 
     async def _tidy(self) -> bool:
         """Return False if something has to wait."""
+        await self._find_leftovers()  # first: a volume's name may still be that of one
         taken = set()
         for held in self._held():
             try:
@@ -237,7 +240,7 @@ class StorageController:
             return not taken
         # Their names could not be released, and the records go when the copies are deleted.
         mounted = {id_ for id_, writer in self._writers.items() if writer.is_mounted}
-        is_done = not taken
+        is_done = not taken and not self.leftovers  # a user may remove either
         for name, id_ in (await trio.to_thread.run_sync(self._volumes.reserved)).items():
             record = self._table.by_id.get(id_)
             if record is not None and (record not in self._held() or record.name != name):
@@ -253,6 +256,14 @@ class StorageController:
             if (record := self._table.by_id.get(id_)) and self._node in record.discarded:
                 is_done &= id_ not in mounted and await self._delete(record)
         return is_done
+
+    async def _find_leftovers(self) -> None:
+        found = await trio.to_thread.run_sync(tuple, find_leftovers(self._folder, self._volumes))
+        if found != self.leftovers:
+            gone = {one.volume for one in self.leftovers or ()} - {one.volume for one in found}
+            self._on_disk -= gone - self._table.by_id.keys()
+            self.leftovers = found
+            self._report()
 
     def _is_closed(self, id_: str) -> bool:
         client = self._client

@@ -6,6 +6,7 @@ POST .../NAME/update     `copies`, `size`, `failover`; it waits for the file sys
 POST .../NAME/move       to `node`; without one the move is cancelled
 POST .../NAME/promote    the copy on `node`; without `force` only if nothing is lost, and
                          without `inconsistent` only if it was not catching up
+POST .../NAME/adopt      make a volume of a leftover copy; `node` and the new `name` are optional
 POST .../NAME/hold       stop its tasks for `holder`; without one, let them run again
 POST .../NAME/replace    give this name to the volume `copy`
 
@@ -111,7 +112,7 @@ def _growth_error(storage: Storage, volume: ReplicatedVolume) -> str:
 def _health(storage: Storage, volume: ReplicatedVolume, services: list[Service]) -> tuple[str, str]:
     view, state = storage.view, partial(volumecopies.state_of_copy, storage, volume)
     if not volume.writer and not any(map(is_wanted, volumerequests.tasks_of(view, volume.name))):
-        return "pending", "it is placed when a task needs it"
+        return "pending", storage.why_not_new(volume.name) or "it is placed when a task needs it"
     if reason := volumecopies.why_unavailable(storage, volume):
         return "unavailable", reason
     whole = [node for node in volume.in_sync if not storage.has_failed(volume, node)]
@@ -183,7 +184,8 @@ async def _wait_while(call: Call, holds: Callable[[View], bool], seconds: float)
 
 def _awaits_disks(view: View) -> bool:
     nodes = (node for node in view.state.nodes.values() if view.is_up(node.id))
-    return any(n.id not in view.storage and n.id not in view.acknowledged for n in nodes)
+    is_new = any(n.id not in view.storage and n.id not in view.acknowledged for n in nodes)
+    return is_new or Storage(view).awaits_disks()
 
 
 async def create(call: Call) -> list[str]:
@@ -282,6 +284,13 @@ async def promote(call: Call) -> Answer:
     return json_response({"Lost": lost})
 
 
+async def adopt(call: Call) -> None:
+    name, new_name = _name(call), call.request.query.text("name")
+    await _wait_while(call, _awaits_disks, DISKS_SECONDS)
+    request = partial(volumerequests.adopt, name=name, node=_node(call), new_name=new_name)
+    await call.control.change(request)
+
+
 async def hold(call: Call) -> Answer:
     holder = call.request.query.text("holder")[:300]
     await call.control.change(partial(volumerequests.hold, name=_name(call), holder=holder))
@@ -298,6 +307,7 @@ async def replace_lost(call: Call) -> Answer:
 
 PATH = "/swarmlet/replicated-volumes"
 CREATE, REMOVE = Once(create, 201, lambda name: {"Name": name, "Warnings": None}), Once(remove, 204)
+ADOPT = Once(adopt, 201, lambda name: {"Name": name})
 
 ROUTES = (
     Route("GET", PATH, list_all, Right.READ),
@@ -307,6 +317,7 @@ ROUTES = (
     Route("POST", f"{PATH}/{{name}}/update", update, Right.MANAGE),
     Route("POST", f"{PATH}/{{name}}/move", move, Right.MANAGE),
     Route("POST", f"{PATH}/{{name}}/promote", promote, Right.MANAGE),
+    Route("POST", f"{PATH}/{{name}}/adopt", ADOPT, Right.MANAGE),
     Route("POST", f"{PATH}/{{name}}/hold", hold, Right.MANAGE),
     Route("POST", f"{PATH}/{{name}}/replace", replace_lost, Right.MANAGE),
 )

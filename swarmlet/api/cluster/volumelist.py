@@ -30,6 +30,7 @@ from swarmlet.manager.replication import by_name
 from swarmlet.manager.view import is_wanted
 from swarmlet.model import MountType, NodeId, Service, Table, Task
 from swarmlet.model.backups import saved_at
+from swarmlet.model.replicatedvolumes import asks_for_copies
 from swarmlet.util.records import dataclass
 
 FILTERS = ("dangling", "driver", "label", "name", "node", "service")
@@ -134,6 +135,9 @@ def write_rows(
     volumes = dict.fromkeys(owners.known_volumes(), Volume()) if isinstance(answer, str) else answer
     for volume in sorted(volumes):
         saved = saved_at(state.rows(Table.BACKUP_SCHEDULE).values(), node, volume)
+        # A node lists the name of a replicated volume only if the swarm does not know that volume.
+        is_leftover = asks_for_copies(volumes[volume].options)
+        note = f"leftover copy; `swarmlet volume adopt {volume}` takes it over" * is_leftover
         yield {
             "Name": volume,
             "Driver": DRIVER,
@@ -141,10 +145,10 @@ def write_rows(
             "Node": name,
             "Labels": dict(volumes[volume].labels),
             "Options": dict(volumes[volume].options),
-            "Size": volumes[volume].size,
-            "InUse": volumes[volume].in_use,
+            "Size": None if is_leftover else volumes[volume].size,
+            "InUse": None if is_leftover else volumes[volume].in_use,
             "Services": owners.services(volume),
-            "Status": "; ".join(filter(None, (absence, owners.status(volume)))),
+            "Status": "; ".join(filter(None, (absence, note, owners.status(volume)))),
             "LastBackup": timestamp(saved) if saved else None,
         }
 

@@ -39,7 +39,7 @@ KINDS = """
     service-crash-loop service-replicas service-unbound service-update service-waiting site-silent
     site-unwell stack-deploying stack-drift stack-follow stack-followed stack-unfinished upgrade
     upgrade-halted volume-damaged volume-degraded volume-displaced volume-full volume-growth
-    volume-replaced volume-split volume-unavailable
+    volume-leftover volume-replaced volume-split volume-unavailable
 """.split()  # noqa: SIM905 (a list would take a line for each)
 _NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.

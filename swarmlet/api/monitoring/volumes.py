@@ -8,6 +8,7 @@ from typing import Any
 from swarmlet.api.cluster.replicatedvolumes import describe_all
 from swarmlet.api.monitoring.site import Condition, Severity
 from swarmlet.manager.view import View
+from swarmlet.manager.volumecopies import Storage
 
 NOTE, WARNING, CRITICAL = Severity
 #: How much of a volume's space or inodes is used when it is reported as nearly full.
@@ -32,6 +33,12 @@ def volume_conditions(view: View) -> Iterator[Condition]:
             places = " and ".join(f"{one['Directory']} on node {one['Node']}" for one in kept)
             cause = f"it is in {places}, until you delete it or the disk needs the space"
             yield Condition("volume-displaced", name, NOTE, summary, cause, inspect)
+    storage = Storage(view)
+    for name in sorted({one.original_name for _, one in storage.leftovers}):
+        found = [(node, one) for node, one in storage.leftovers if one.original_name == name]
+        cause = ", ".join(f"node {storage.name(node)} has it as {one.name}" for node, one in found)
+        summary, command = f"a copy of volume {name} is left over", f"swarmlet volume adopt {name}"
+        yield Condition("volume-leftover", name, NOTE, summary, cause, command)
 
 
 def _full(name: str, status: dict[str, Any]) -> Iterator[Condition]:

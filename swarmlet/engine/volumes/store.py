@@ -424,6 +424,7 @@ def _record_of(volume: ReplicatedVolume) -> VolumeRecord:
 def advice_for_unknown(name: str) -> str:
     return (
         f"volume {name} is a replicated volume, and this node has no swarm that knows it; "
+        f"`swarmlet volume adopt {name}` on a manager takes it over, and "
         f"`swarmlet volume rm {name}` deletes what is left of it here"
     )
 
