@@ -99,7 +99,7 @@ def test_places() -> None:
     ],
 )
 def test_refused(template: str) -> None:
-    with pytest.raises(UnusableTemplate, match=r"^env X: its template cannot be"):
+    with pytest.raises(UnusableTemplate, match=r"^env X: its template"):
         fill_in(task(f"X={template}"), PLACE)
 
 

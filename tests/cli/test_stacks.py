@@ -185,7 +185,7 @@ def test_a_deployment_that_failed_fails_again_while_the_service_is_down(shell: S
 @pytest.mark.parametrize(
     ("last", "rest", "words"),
     [
-        ("environment: {A: '{{ .Task.ID | nope }}'}", "", "service shop_z: env: "),
+        ("environment: {A: '{{ .Task.ID | nope }}'}", "", "service shop_z: env A: "),
         ("ports: ['82:80']", "", "already published by service other"),
         ("ports: ['80:81']", "", "of the same file"),
         ("", "configs: {c: {content: '{{ if', template_driver: golang}}", "config shop_c: "),
