@@ -304,6 +304,8 @@ def put_spec(
     # A job that is given a schedule finishes the run that it is in.
     gets_schedule = spec.schedule is not None and service.spec.schedule is None
     run = service.spec_version if gets_schedule else service.run_version
+    is_rollback = update is not None and update.phase is UpdatePhase.ROLLBACK_STARTED
+    is_undone = is_rollback and spec.task.container.mounts != service.spec.task.container.mounts
     changed = dataclasses.replace(
         service,
         spec=spec,
@@ -320,6 +322,7 @@ def put_spec(
         # Another schedule, or the end of a pause, makes up for nothing.
         due_at=service.due_at if spec.schedule == service.spec.schedule else now,
         has_local_volumes=_local_volumes_after(service, spec),
+        replaced_volumes=() if is_undone else service.replaced_volumes,
         had_several=service.had_several or has_several(service.spec),
         updated_at=now,
     )

@@ -18,11 +18,11 @@ COPIES = {"copies": "2", "size": "1g"}
 UNNAMED = "db.1-data-sub-0badcafe"
 
 
-def lost(shop, spec, files, **more):
+def lost(shop, spec, files, declared=(), **more):
     current = shop.state.services[shop.id_of("db")]
     up = shop.state.nodes.keys() - shop.silent
     survey = Survey(dict.fromkeys(up, files), **more)
-    found = replacements(shop.view, current, spec)
+    found = replacements(shop.view, current, spec, declared)
     return {one.old for one in found if empties(shop.view, current, one, survey, {})}
 
 
@@ -74,12 +74,30 @@ def test_a_named_volume_does_not_hide_the_files_of_the_images_volume():
     assert not lost(shop, user("db", replace(DATA, target="/dat")), {UNNAMED: True})
 
 
+def test_the_images_volume_does_not_take_the_place_of_a_mount_that_is_removed():
+    shop = Shop()
+    start(shop, user("db", DATA))
+    assert lost(shop, user("db"), {"data": True}, ["/data/", "/other"]) == {"data"}
+    assert not lost(shop, user("db"), {"data": True}, ["/other"])
+    assert not lost(shop, user("db", DATA), {"data": True}, ["/data/sub"])
+
+
 def test_the_previous_file_can_be_deployed_again():
     shop = Shop()
     shop.deploy(user("db", DATA))
     shop.deploy(user("db", NEW))
     assert not lost(shop, user("db", DATA), {"pgdata": True, "data": False})
     assert lost(shop, user("db", DATA), {"pgdata": True}) == {"pgdata"}
+
+
+def test_the_note_of_a_replaced_volume_ends_with_a_rollback():
+    shop = Shop()
+    db = start(shop, user("db", image="postgres"))
+    shop.update(db, user("db", DATA, image="postgres"))
+    shop.write(replace(shop.state.services[db], replaced_volumes=("db.1",)))
+    assert [id_ for id_, _ in shop.conditions()] == ["volume-replaced/db"]
+    shop.roll_back(db)
+    assert not shop.conditions()
 
 
 def second_writers(shop, spec):

@@ -104,7 +104,7 @@ async def test_a_volume_moves_with_its_service_and_loses_nothing() -> None:
         await s.create(
             "db",
             *("--mount", "source=orders,target=/data"),
-            *("--mount", f"type=bind,source={outside},target=/out"),
+            *("--mount", f"type=bind,source={outside},target=/out", "--movable-mounts", "/out"),
             command=("sh", "-c", loop),
         )
         (old / "big").write_bytes(big := os.urandom(20_000_000))

@@ -15,7 +15,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import field, replace
 
 from swarmlet.api.cluster import volumechanges
-from swarmlet.api.cluster.mountchecks import ask_nodes
+from swarmlet.api.cluster.mountchecks import ask_nodes, declared_volumes
+from swarmlet.api.cluster.volumechanges import Replacement
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
@@ -81,8 +82,11 @@ async def examine(call: Call, specs: Sequence[ServiceSpec], *, is_plan: bool = F
     known = {service.spec.name: service for service in view.state.services.values()}
     services = [_next_version(view, known.get(spec.name), spec) for spec in specs]
     names, paths = set[str](), set[str]()
+    changes: dict[str, list[Replacement]] = {}
     for service in (one for one in services if FUNCTION not in one.spec.labels):
-        current = known.get(service.spec.name)
+        if (current := known.get(service.spec.name)) is not None:
+            changes[service.spec.name] = await _replacements(call, current, service.spec)
+            names.update(name for one in changes[service.spec.name] for name in (one.old, one.new))
         names.update(_names_to_ask(view, current, service))
         had = written_paths(current.spec) if current and not is_plan else ()
         paths.update(set(written_paths(service.spec)).difference(had))
@@ -102,8 +106,8 @@ async def examine(call: Call, specs: Sequence[ServiceSpec], *, is_plan: bool = F
     for service in services:
         name, current = service.spec.name, known.get(service.spec.name)
         found.plans[name] = DataPlan(placed.volume_nodes.get(name, service.volume_nodes))
-        if current is not None and FUNCTION not in service.spec.labels:
-            _examine_update(call, current, service, survey, found)
+        if current is not None and name in changes:
+            _examine_update(call, current, service, changes[name], survey, found)
         elif current is None and not call.request.is_of_own_cli:
             found.warnings += _twins(view, service)
         local = [path for path in written_paths(service.spec) if survey.having(path)]
@@ -116,8 +120,21 @@ async def examine(call: Call, specs: Sequence[ServiceSpec], *, is_plan: bool = F
     return found
 
 
+async def _replacements(call: Call, current: Service, spec: ServiceSpec) -> list[Replacement]:
+    declared: list[str] = []
+    if volumechanges.unmounted(current, spec):
+        for node in volumechanges.nodes_of(call.view, current)[:1]:
+            declared = await declared_volumes(call, node, current.spec.task.container.image)
+    return volumechanges.replacements(call.view, current, spec, declared)
+
+
 def _examine_update(
-    call: Call, current: Service, service: Service, survey: Survey, found: Findings
+    call: Call,
+    current: Service,
+    service: Service,
+    changes: Sequence[Replacement],
+    survey: Survey,
+    found: Findings,
 ) -> None:
     view, spec, name = call.view, service.spec, service.spec.name
     shared = volumechanges.shared_by_replicas(view, current, service)
@@ -126,7 +143,7 @@ def _examine_update(
     plan, left = found.plans[name], _may_be_left(call, spec)
     emptied = {
         one.old: one
-        for one in volumechanges.replacements(view, current, spec)
+        for one in changes
         # The flag may name the new volume too. A key stays in its file, so it must name the old.
         if one.old not in left and one.new not in _flagged(call, spec)
         if volumechanges.empties(view, current, one, survey, plan.volume_nodes)
@@ -178,8 +195,6 @@ def _names_to_ask(view: View, current: Service | None, service: Service) -> Iter
             yield from (*row.volumes, *row.directories)
     if current is not None:
         yield from volumechanges.shared_by_replicas(view, current, service)
-        for one in volumechanges.replacements(view, current, service.spec):
-            yield from (one.old, one.new)
 
 
 async def _survey(call: Call, names: set[str]) -> Survey:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import suppress
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -20,6 +21,8 @@ from swarmlet.docker.wellknown import is_docker_socket
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
+from swarmlet.images.errors import ImageError
+from swarmlet.images.reference import Digest
 from swarmlet.manager import volumerequests
 from swarmlet.manager.constraints import may_keep
 from swarmlet.manager.errors import BadRequest, ControlError, Unavailable
@@ -37,6 +40,7 @@ from swarmlet.model import (
     ServiceSpec,
     TaskState,
 )
+from swarmlet.model.identifiers import digest_in
 from swarmlet.model.replicatedvolumes import asks_for_copies, named_mounts
 from swarmlet.util.records import dataclass
 
@@ -204,13 +208,7 @@ async def _ask_node(call: Call, node: NodeId, paths: list[str], volumes: list[st
     if node == call.node.status.node_id:
         return await look_for_sources(call.node, paths, volumes)
 
-    async def get(target: str) -> Any:
-        stream = await call.node.dial_api(node, looks=True)
-        status, document = await fetch(stream, target, bytes_max=ANSWER_BYTES_MAX)
-        if status not in (200, 404):
-            raise Broken(f"node {node} answered with status {status}")
-        return document if status == 200 else None
-
+    get = partial(_get, call, node)
     asked = quote(json.dumps({"Paths": paths, "Volumes": volumes}), safe="")
     if (document := await get(f"{PATH}?asked={asked}")) is not None:
         return document
@@ -218,6 +216,31 @@ async def _ask_node(call: Call, node: NodeId, paths: list[str], volumes: list[st
     found = {name: await get(f"/volumes/{quote(name, safe='')}") for name in volumes}
     rows = {name: row for name, row in found.items() if isinstance(row, dict)}
     return {"Volumes": {n: {**row, "IsEmpty": not row.get("Options")} for n, row in rows.items()}}
+
+
+async def _get(call: Call, node: NodeId, target: str) -> Any:
+    """Return None for what *node* does not have. Raises ControlError, OSError, Broken."""
+    stream = await call.node.dial_api(node, looks=True)
+    status, document = await fetch(stream, target, bytes_max=ANSWER_BYTES_MAX)
+    if status not in (200, 404):
+        raise Broken(f"node {node} answered with status {status}")
+    return document if status == 200 else None
+
+
+async def declared_volumes(call: Call, node: NodeId, image: str) -> list[str]:
+    """Return the paths that *image*, which is pinned, declares with VOLUME, if *node* can tell."""
+    digest = Digest(digest_in(image))
+    seconds = ANSWER_SECONDS + CALL_ROUND_TRIPS * call.node.round_trip(node)
+    with (
+        trio.move_on_after(seconds),
+        suppress(ControlError, SpecError, OSError, Broken, ImageError),
+    ):
+        if digest and node == call.node.status.node_id:
+            return list(call.node.images.config(digest).volumes)
+        if digest and (document := await _get(call, node, f"/images/{digest}/json")):
+            declared = Fields(document).within("Config").take("Volumes")
+            return list(declared) if isinstance(declared, dict) else []
+    return []
 
 
 def _read_sources(answer: Fields) -> Sources:

@@ -6,7 +6,7 @@ volume of a service that was made for one.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import PurePosixPath
 
 from swarmlet.agent.replicavolumes import belongs_to, is_at
@@ -45,9 +45,26 @@ def _mounts(spec: ServiceSpec) -> list[Mount]:
     return [mount for container in spec.task.containers for mount in container.mounts]
 
 
-def replacements(view: View, current: Service, spec: ServiceSpec) -> list[Replacement]:
-    """Return where *spec* mounts another volume than *current* does, with or without files."""
+def unmounted(current: Service, spec: ServiceSpec) -> set[str]:
+    """Return the targets at which *current* has its data, and *spec* mounts nothing."""
+    data = (one for one in _mounts(current.spec) if one.type is not MountType.TMPFS and one.source)
+    return {one.target for one in data if not one.read_only} - {m.target for m in _mounts(spec)}
+
+
+def replacements(
+    view: View, current: Service, spec: ServiceSpec, declared: Iterable[str] = ()
+) -> list[Replacement]:
+    """Return where *spec* mounts another volume than *current* does, with or without files.
+
+    At the paths that its image has *declared* with VOLUME, a mount that is taken away leaves an
+    anonymous volume.
+    """
     before, after = _mounts(current.spec), _mounts(spec)
+    targets = [mount.target for mount in after]
+    hidden = [mount.target for mount in before]
+    for path in map(PurePosixPath, declared):
+        if any(map(path.is_relative_to, hidden)) and not any(map(path.is_relative_to, targets)):
+            after.append(Mount(type=MountType.VOLUME, target=str(path)))
     known = {(mount.type, mount.source, mount.target) for mount in before}
     added = [
         mount
@@ -83,6 +100,11 @@ def replacements(view: View, current: Service, spec: ServiceSpec) -> list[Replac
                     if old not in ("", new) and (node or old in replicated)
                 )
     return found
+
+
+def nodes_of(view: View, service: Service) -> list[NodeId]:
+    """The nodes that are up and have run *service*, and so have its image."""
+    return [node for _, node, _ in _replicas(view, service) if view.is_up(node)]
 
 
 def _replicas(view: View, service: Service) -> Iterator[tuple[int, NodeId, tuple[str, ...]]]:
