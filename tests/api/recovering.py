@@ -20,6 +20,9 @@ class FakeRecovery:
     def epoch(self) -> int:
         return 1
 
+    def recovery_key(self) -> str:
+        return ""
+
     def peers(self) -> dict[int, RaftPeer]:
         return self.known
 
