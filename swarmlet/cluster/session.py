@@ -460,6 +460,7 @@ class ClusterView:
     encrypt_networks: bool = False
     tunnel_keys_known: bytes = b""  # as in Cluster
     floating: FloatingView | None = None
+    is_rehearsal: bool = False  # no task has a way out of its host
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -125,6 +125,14 @@ class Roots:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Rehearsal:
+    """The swarm is a copy that was restored to try a backup out (manager/restores.py)."""
+
+    volumes: tuple[str, ...] = ()  # they are removed with it
+    kept: tuple[str, ...] = ()  # its host had these volumes before
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Cluster:
     """The one record that says what this cluster is; its id is the cluster's."""
 
@@ -165,6 +173,9 @@ class Cluster:
     recovery_key: bytes = b""
     recovery_key_holder: str = ""  # outside the swarm: "user", "hub", or "" for nobody
     seals_managers: bool = False  # each manager's log is sealed to its machine
+    #: Grows with each restore that takes the swarm's place. Of two copies the higher one counts.
+    takeover: int = 0
+    rehearsal: Rehearsal | None = None
 
 
 class NodeState(enum.StrEnum):
@@ -671,6 +682,13 @@ class BackupSchedule:
     verified_at: float = 0.0  # when `backup verify` last found a backup whole
     damaged: tuple[str, ...] = ()  # the backups that lack data
     bad_packs: tuple[str, ...] = ()  # damaged files of the repository that could not be removed
+    #: While *request* is this, a restore is unfinished, and a backup would lack data.
+    paused_request: int | None = None
+    shares_with_hub: bool = False  # the fleet's hub keeps all that opens the repository
+
+    @property
+    def is_paused(self) -> bool:
+        return self.paused_request == self.request
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -906,6 +924,8 @@ class FleetSite:
     variables: Mapping[str, str] = field(default=frozendict(), repr=False)
     variables_serial: int = 0  # the index of the log at which they were last changed
     recovery_key: str = field(default="", repr=False)  # of its managers, as `unlock` takes it
+    takeover: int = 0  # the highest Cluster.takeover that it has shown; lower ones are refused
+    backup_access: str = field(default="", repr=False)  # JSON: what opens its repository
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
