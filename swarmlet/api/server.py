@@ -4,7 +4,17 @@ from __future__ import annotations
 
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers import attach, execs, files, lifecycle, portforward, queries, usage
-from swarmlet.api.host import build, disk, images, netcheck, networks, registries, system, volumes
+from swarmlet.api.host import (
+    build,
+    directories,
+    disk,
+    images,
+    netcheck,
+    networks,
+    registries,
+    system,
+    volumes,
+)
 from swarmlet.api.http.call import Route
 from swarmlet.api.http.router import Router
 from swarmlet.http.listeners import client_context, serve_tcp, serve_unix
@@ -40,6 +50,7 @@ EARLY_ROUTES: tuple[Route, ...] = (
     *disk.ROUTES,
     *build.ROUTES,
     *volumes.ROUTES,
+    *directories.ROUTES,
     *registries.SEARCH_ROUTES,  # before the images, one of which may be called so
     *registries.ROUTES,
     *images.ROUTES,

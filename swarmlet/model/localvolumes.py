@@ -47,6 +47,10 @@ def shares_volumes(labels: Mapping[str, str]) -> bool:
     return labels.get(SHARE_VOLUMES, "false").lower() not in ("false", "no", "0")
 
 
+def is_per_task(source: str) -> bool:
+    return any(word in source for word in _PER_TASK)
+
+
 def is_of_one_node(options: Mapping[str, str]) -> bool:
     """Whether a volume with these options of the `local` driver is a directory or a local disk."""
     if asks_for_copies(options):
@@ -67,7 +71,7 @@ def local_volumes(spec: ServiceSpec, replicated: Container[str] = ()) -> list[Mo
         if mount.type is MountType.VOLUME and is_of_one_node(mount.driver_options)
         if mount.source not in replicated
         if mount.source or keeps_anonymous_volumes(spec)
-        if not any(word in mount.source for word in _PER_TASK)
+        if not is_per_task(mount.source)
     ]
 
 
@@ -124,7 +128,7 @@ def written_paths(spec: ServiceSpec) -> list[str]:
         for mount in container.mounts
         if mount.type is MountType.BIND and not mount.read_only
         if not is_system_path(mount.source) and posixpath.normpath(mount.target) not in movable
-        if not any(word in mount.source for word in _PER_TASK)
+        if not is_per_task(mount.source)
     ]
 
 

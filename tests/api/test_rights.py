@@ -253,13 +253,17 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
     ]
     assert by_right[Right.RELAY] == [
         "DELETE /swarmlet/nodes/{node}/volumes/{name}",
+        "GET /swarmlet/nodes/directories",
         "GET /swarmlet/nodes/volumes",
+        "GET /swarmlet/nodes/{node}/directories",
+        "GET /swarmlet/nodes/{node}/directories/archive",
         "GET /swarmlet/nodes/{node}/volumes/{name}",
         "GET /swarmlet/nodes/{node}/volumes/{name}/archive",
         "GET /swarmlet/nodes/{node}/volumes/{name}/contents",
         "POST /swarmlet/nodes/{node}/prefetch",
         "POST /swarmlet/nodes/{node}/volumes",
         "POST /swarmlet/nodes/{node}/volumes/{name}/adopt",
+        "PUT /swarmlet/nodes/{node}/directories/archive",
         "PUT /swarmlet/nodes/{node}/volumes/{name}/archive",
     ]
     assert by_right[Right.BOTH] == [

@@ -12,6 +12,7 @@ The map (routes.py collects the routes)
     volumes.py          the volumes of services, and the nodes that have them
     replicatedvolumes.py    volumes with copies: their health, and what users ask of them
     nodevolumes.py      lists and reaches the volumes of other nodes; volumelist.py makes the rows
+    directories.py      the same for the directories of bind mounts
     stacks.py           the revisions of stacks, and followed stacks; prefetch.py fetches for them
     dryrun.py mountchecks.py    what a change would be refused for
     datachecks.py volumechanges.py  whether services keep their data through a change

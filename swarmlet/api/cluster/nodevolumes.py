@@ -26,6 +26,7 @@ from swarmlet.api.http.filters import parse_filters
 from swarmlet.api.http.forwarding import forward, look_at_leader
 from swarmlet.api.http.rights import Right
 from swarmlet.cluster.state import ClusterState
+from swarmlet.docker.times import parse_timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, json_object_response
@@ -48,7 +49,7 @@ _IN_USE = "/volumes?filters=" + quote(json.dumps({"dangling": ["false"]}), safe=
 _SIZES = "/system/df?type=volume"
 
 
-async def _current_state(node: LocalNode) -> ClusterState:
+async def current_state(node: LocalNode) -> ClusterState:
     """This manager's copy, brought up to date if there is a leader. Raises Unavailable."""
     if not await node.catch_up() or (view := node.own_view) is None:
         raise Unavailable("this manager has not caught up with the swarm; try again in a moment")
@@ -62,7 +63,7 @@ async def list_all(call: Call) -> Answer:
     """The volumes of all nodes, measured if `size` is set. `Warnings` says what is missing."""
     filters = parse_filters(call.request.query, volumelist.FILTERS)
     volumelist.filter_rows([], filters)  # a wrong filter is refused before any node is asked
-    state = await _current_state(call.node)
+    state = await current_state(call.node)
     owners = volumelist.owners_by_node(state)
     names = {
         id_: node_name(state.nodes.get(id_), NodeId(one.hostname or id_))
@@ -179,7 +180,12 @@ class _Survey:
             rows = _rows(await self._get(node, "/volumes"))
             used = set(_rows(await self._get(node, _IN_USE))) if rows else set()
         return {
-            name: Volume(row.text_map("Labels"), name in used, options=row.text_map("Options"))
+            name: Volume(
+                row.text_map("Labels"),
+                name in used,
+                options=row.text_map("Options"),
+                created_at=parse_timestamp(row.text("CreatedAt") or "0", "CreatedAt"),
+            )
             for name, row in rows.items()
         }
 
@@ -212,7 +218,7 @@ def on_node(handler: Handler, path: str) -> Handler:
     """Run *handler* on the node that the call names. That node serves it at *path*."""
 
     async def handle(call: Call) -> Answer:
-        node = find_node(await _current_state(call.node), call.params["node"])
+        node = find_node(await current_state(call.node), call.params["node"])
         if node.id == call.node.status.node_id:
             return await handler(call)
         name = node_name(node, node.id)

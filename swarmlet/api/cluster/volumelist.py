@@ -6,6 +6,7 @@ knows which services they belong to, and is all there is of a node that does not
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
@@ -28,8 +29,9 @@ from swarmlet.engine.templates import task_words
 from swarmlet.engine.volumes.options import DRIVER
 from swarmlet.manager.replication import by_name
 from swarmlet.manager.view import is_wanted
-from swarmlet.model import MountType, NodeId, Service, Table, Task
+from swarmlet.model import Mount, MountType, NodeId, Service, Table, Task, TaskTemplate
 from swarmlet.model.backups import saved_at
+from swarmlet.model.localvolumes import is_per_task, is_system_path
 from swarmlet.model.replicatedvolumes import asks_for_copies
 from swarmlet.util.records import dataclass
 
@@ -48,6 +50,7 @@ class Volume:
     in_use: bool | None = None
     size: int | None = None
     options: Mapping[str, str] = field(default_factory=dict)
+    created_at: float = 0.0
 
 
 class Owners:
@@ -110,7 +113,43 @@ def owners_by_node(state: ClusterState) -> dict[NodeId, Owners]:
 
 
 def _named_volumes(state: ClusterState, service: Service, task: Task) -> Iterator[str]:
-    """Yield the volumes that *task* mounts by name. Templates with functions are left out."""
+    mounts = _mounts(state, service, task, state.template_of(task) or service.spec.task)
+    return (source for mount, source in mounts if mount.type is MountType.VOLUME)
+
+
+def bind_mounts(state: ClusterState) -> dict[tuple[NodeId, str], set[str]]:
+    """Return the services that write to each path of each node, but for the system's paths.
+
+    A service without tasks, such as one that is scaled to 0, may have written on any node.
+    """
+    found: defaultdict[tuple[NodeId, str], set[str]] = defaultdict(set)
+    tasks = [one for one in state.tasks.values() if one.node in state.nodes]
+    idle = state.services.keys() - {one.service for one in tasks}
+    for task in tasks:
+        if service := state.services.get(task.service):
+            for mount, path in _mounts(state, service, task, service.spec.task):
+                if _is_written(mount):
+                    found[task.node, posixpath.normpath(path)].add(service.spec.name)
+    for service in map(state.services.__getitem__, idle):
+        for mount in (mount for one in service.spec.task.containers for mount in one.mounts):
+            for node in state.nodes if _is_written(mount) and "{{" not in mount.source else ():
+                found[node, posixpath.normpath(mount.source)].add(service.spec.name)
+    names = {one.spec.name for one in state.services.values()}
+    for row in state.bindings.values():
+        for path in row.directories if row.node in state.nodes and row.service in names else ():
+            found[row.node, posixpath.normpath(path)].add(row.service)
+    return found
+
+
+def _is_written(mount: Mount) -> bool:
+    is_bind = mount.type is MountType.BIND and not mount.read_only
+    return is_bind and not is_system_path(mount.source) and not is_per_task(mount.source)
+
+
+def _mounts(
+    state: ClusterState, service: Service, task: Task, template: TaskTemplate
+) -> Iterator[tuple[Mount, str]]:
+    """Yield the mounts that have a source, with it. Templates with functions are left out."""
     words = task_words(task.id, task_name(task, service), task.slot, task.node)
     values = {
         ".Service.ID": service.id,
@@ -119,12 +158,11 @@ def _named_volumes(state: ClusterState, service: Service, task: Task) -> Iterato
         ".Node.Hostname": node_name(state.nodes.get(task.node), task.node),
         **{f".Task.{name}": value for name, value in words.items()},
     }
-    for container in (state.template_of(task) or service.spec.task).containers:
+    for container in template.containers:
         for mount in container.mounts:
-            if mount.type is MountType.VOLUME and mount.source:
-                name = _FIELD.sub(lambda found: values.get(found[1], found[0]), mount.source)
-                if "{{" not in name:
-                    yield name
+            source = _FIELD.sub(lambda found: values.get(found[1], found[0]), mount.source)
+            if source and "{{" not in source:
+                yield mount, source
 
 
 def write_rows(
@@ -149,7 +187,7 @@ def write_rows(
             "InUse": None if is_leftover else volumes[volume].in_use,
             "Services": owners.services(volume),
             "Status": "; ".join(filter(None, (absence, note, owners.status(volume)))),
-            "LastBackup": timestamp(saved) if saved else None,
+            "LastBackup": timestamp(saved) if saved > volumes[volume].created_at else None,
         }
 
 

@@ -8,6 +8,7 @@ One file a resource
     installation.py   the versions of swarmlet on this node, which the leader changes
     netcheck.py   whether networks work, as seen from this node
     volumes.py    its named volumes
+    directories.py    the directories of bind mounts, for backups
     networks.py   its own networks (bridge), in one list with the swarm's (overlay)
     disk.py       df, and prune: giving back what nothing needs, within prunefilters.py
 

@@ -20,6 +20,7 @@ import trio
 from swarmlet.agent.replicavolumes import belongs_to
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.host.batches import in_turns
+from swarmlet.api.host.directories import local_files, receive_into
 from swarmlet.api.host.prunefilters import may_prune, tell_prune
 from swarmlet.api.host.removedtasks import wait_departed
 from swarmlet.api.http.call import Call, Handler, Route
@@ -291,6 +292,7 @@ async def send_volume(call: Call) -> Answer:
     """Its files as a tar, as they were at one moment. `pause` allows a long pause for that.
 
     With `settled` it is one of the two archives of precopy.py: the first if `precopy` is set.
+    With `local`, `live` and `without` it is read as a directory is (directories.py).
     """
     is_replicated = call.params["name"] in call.node.engine.volumes.replicated.by_name
     if not (call.request.query.flag("stale") or is_replicated):
@@ -306,13 +308,19 @@ async def send_volume(call: Call) -> Answer:
                     await touch([view.path], partial(settle, engine.volumes.data(name)))
                     part = partial(write_part, view, settled, is_first)
                     return await archives.send_from(view, part, send)
+                table, view = engine.volumes.replicated, Folder(str(engine.volumes.data(name)))
+                record = table.by_name.get(name)
+                if record and table.snapshot and engine.volumes.is_replicated(name):
+                    async with table.snapshot(record.id) as snapshot:
+                        return await archives.send_volume(snapshot, send)
                 await send_backup(
                     engine.volumes,
                     call.node.supervisor,
-                    name,
+                    await local_files(call, view.path) if query.flag("local") else view,
                     send,
-                    users=engine.volume_users.of(name),
-                    may_pause_throughout=call.request.query.flag("pause"),
+                    has_users=bool(engine.volume_users.of(name)),
+                    may_pause_throughout=query.flag("pause"),
+                    is_live=query.flag("live"),
                 )
         except (Conflict, Invalid, BadVolume, OSError) as exc:
             is_elsewhere = is_replicated and isinstance(exc, BadVolume)
@@ -357,7 +365,7 @@ async def receive_volume(call: Call) -> Answer:
 
 
 async def _receive_volume(call: Call) -> Response:
-    """Make the volume of a tar. One that holds something is left alone."""
+    """Make the volume of a tar. One that holds something is left alone, or gains only `path`."""
     name, engine = call.params["name"], call.node.engine
     sent_before = ""
     if base := call.request.query.text("base"):
@@ -369,14 +377,9 @@ async def _receive_volume(call: Call) -> Response:
         await engine.create_volume(name, labels={}, options={})
     try:
         async with volume_in_place(engine.volumes, name, f"restore of {name}") as folder:
-            await touch([str(folder)], partial(settle, folder))
-            if not await touch([str(folder)], partial(is_empty, folder)):
-                raise ApiError(
-                    409,
-                    f"volume {name} holds files already: remove it with `swarmlet volume rm`, or "
-                    "restore to another name; on a new disk, remove the directory lost+found",
-                )
-            devices = await archives.receive_volume(folder, call.request.body.receive, sent_before)
+            advice = "remove it with `swarmlet volume rm`, or restore to another name"
+            refusal = f"volume {name} holds files already: {advice}"
+            return await receive_into(call, folder, refusal, sent_before)
     except BaseException:
         if is_new:
             with trio.CancelScope(shield=True), suppress(Conflict, NoSuch, FileNotFoundError):
@@ -384,9 +387,6 @@ async def _receive_volume(call: Call) -> Response:
                 if await trio.to_thread.run_sync(is_empty, engine.volumes.data(name)):
                     await engine.remove_volume(name)
         raise
-    if devices:
-        return with_warning(Response(201), f"device nodes are not restored: {devices} left out")
-    return Response(201)
 
 
 async def describe_contents(call: Call) -> Answer:

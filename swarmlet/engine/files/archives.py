@@ -53,7 +53,7 @@ from swarmlet.engine.volumes.fileservers import (
     wait_for_servers,
 )
 from swarmlet.engine.volumes.filesystems import DEATH_SECONDS
-from swarmlet.engine.volumes.populate import make_copy, move_in, settle
+from swarmlet.engine.volumes.populate import add_entry, make_copy, move_in, settle
 from swarmlet.files.durable import sync_folder
 from swarmlet.files.malloc import moving_files
 from swarmlet.images.files import open_pipe
@@ -217,10 +217,10 @@ async def send_root(view: View, send: Send, *, below: str = "", is_last: bool = 
     await send_from(view, partial(write_root, view, below, is_last), send)
 
 
-async def send_volume(data: Path, send: Send) -> None:
+async def send_volume(data: Path | Folder, send: Send) -> None:
     """Send the volume's directory *data* with all that is in it, or raise OSError."""
-    view = Folder(str(data))
-    await touch([view.path], partial(settle, data))
+    view = data if isinstance(data, Folder) else Folder(str(data))
+    await touch([view.path], partial(settle, Path(view.path)))
     await send_from(view, partial(write_volume, view), send)
 
 
@@ -327,6 +327,27 @@ async def receive_volume(
             raise Conflict("something else has written to the volume meanwhile: stop what uses it")
         move_in(data)
         sync_folder(data)
+
+    await _receive(threads, work, receive)
+    return devices
+
+
+async def receive_entry(data: Path, path: str, receive: Callable[[], Awaitable[bytes]]) -> int:
+    """Put the archive's file or directory *path* among the files at *data*, replacing none.
+
+    Returns and raises as receive_volume().
+    """
+    threads, devices = await _threads_for(Folder(str(data))), 0
+
+    def write(pipe: int, root: int) -> None:
+        nonlocal devices
+        devices = _copy(threads, read_volume, root, pipe)
+
+    def work(pipe: int) -> None:
+        try:
+            add_entry(data, path, partial(write, pipe))
+        except FileExistsError:
+            raise Conflict(f"{path} exists already: move it away, or restore with --as") from None
 
     await _receive(threads, work, receive)
     return devices

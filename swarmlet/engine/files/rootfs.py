@@ -138,6 +138,9 @@ class Folder:
     """A directory of the host's own, such as a volume."""
 
     path: str
+    #: An archive has only the empty directory of these: by device and inode, and whole devices.
+    left_out: frozenset[tuple[int, int]] = frozenset()
+    unread: frozenset[int] = frozenset()
 
     @property
     def owners(self) -> Owners:

@@ -59,6 +59,7 @@ class TarOut:
     write: Write
     owners: Owners = HOST_OWNERS
     unread: frozenset[int] = frozenset()
+    left_out: frozenset[tuple[int, int]] = frozenset()  # directories, by device and inode
     latest: int | None = None  # seconds since 1970: what is newer is said to be of then
     complete: bool = False  # what is not ours to read is a failure, and not left out
     comes_back: bool = False  # it is we who unpack it: what we would refuse then is a failure
@@ -135,7 +136,8 @@ class TarOut:
             return
         try:
             self._head(entry, inner)
-            if os.fstat(inner).st_dev in self.unread:
+            opened = os.fstat(inner)
+            if opened.st_dev in self.unread or (opened.st_dev, opened.st_ino) in self.left_out:
                 return
             for child in sorted_names(inner):
                 check_depth(shown, depth + 1)

@@ -13,6 +13,7 @@ from posixpath import basename, normpath
 
 from swarmlet.engine.files.rootfs import (
     READ_DIRECTORY,
+    Folder,
     Live,
     View,
     find_user,
@@ -82,9 +83,11 @@ def write_root(view: View, below: str, is_last: bool, pipe: int) -> None:
     _write(view, work, pipe)
 
 
-def write_volume(view: View, pipe: int) -> None:
+def write_volume(view: Folder, pipe: int) -> None:
     def work(root: int, write: Write) -> None:
-        add_volume(TarOut(write, complete=True, comes_back=True, keeps=volume_keeps_xattr), root)
+        out = TarOut(write, complete=True, comes_back=True, keeps=volume_keeps_xattr)
+        out.left_out, out.unread = view.left_out, view.unread
+        add_volume(out, root)
 
     _write(view, work, pipe)
 

@@ -14,7 +14,7 @@ import struct
 import tarfile
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import field
 from functools import partial
@@ -106,6 +106,7 @@ def write_archive(scratch: Path, pipe: int) -> None:
 
 
 def _walk(view: Folder, copier: _Copier) -> None:
+    copier.left_out, copier.unread = view.left_out, view.unread
     look(view, lambda root: add_volume(copier, root))
 
 
@@ -209,35 +210,38 @@ class _Disturbed(Conflict):
 async def send_backup(
     volumes: Volumes,
     supervisor: Supervisor,
-    name: str,
+    view: Folder,
     send: Send,
     *,
-    users: Collection[str],
-    may_pause_throughout: bool,
+    has_users: bool,
+    may_pause_throughout: bool = False,
+    is_live: bool = False,
 ) -> None:
-    """Send the archive of the volume *name*, which is mounted. Raises Conflict, Invalid, OSError.
+    """Send the archive of a mounted volume or a directory. Raises Conflict, Invalid, OSError.
 
-    A volume without *users* is read directly. So is one for whose snapshot there is no room, if
-    nothing writes to it now or its writers *may_pause_throughout*.
+    One without users is read directly. So is one for whose snapshot there is no room, if nothing
+    writes to it now or its writers *may_pause_throughout*. If it *is_live*, no snapshot is
+    tried, and nothing is paused.
     """
-    data, table = volumes.data(name), volumes.replicated
-    if (record := table.by_name.get(name)) and table.snapshot and volumes.is_replicated(name):
-        async with table.snapshot(record.id) as snapshot:
-            return await archives.send_volume(snapshot, send)
-    if users or writers_of(supervisor, data):
+    data = Path(view.path)
+    if is_live:
+        return await archives.send_volume(view, send)
+    if has_users or writers_of(supervisor, data):
         try:
-            return await _send_snapshot(volumes, supervisor, data, send)
+            return await _send_snapshot(volumes, supervisor, view, send)
         except NoRoom as exc:
             if writers_of(supervisor, data) and not may_pause_throughout:
                 raise Conflict(
                     f"it is in use, and {exc.strerror}: free some space, or give --pause to "
                     "keep its containers paused for the whole backup"
                 ) from None
-    await _while_paused(supervisor, data, partial(archives.send_volume, data), send)
+    await _while_paused(supervisor, data, partial(archives.send_volume, view), send)
 
 
-async def _send_snapshot(volumes: Volumes, supervisor: Supervisor, data: Path, send: Send) -> None:
-    view = Folder(str(data))
+async def _send_snapshot(
+    volumes: Volumes, supervisor: Supervisor, view: Folder, send: Send
+) -> None:
+    data = Path(view.path)
     await touch([view.path], partial(settle, data))
     # By its name, the next daemon removes it if this one is killed.
     scratch = Path(tempfile.mkdtemp(GOING, ".backup-", volumes.folder))

@@ -174,6 +174,42 @@ def make_copy(data: Path, write: Callable[[int], None]) -> bool:
     False if another copy was whole first, or anything else has come into the volume. Nothing is
     left of it then, nor after a failure. Raises what *write* does, OSError.
     """
+    try:
+        with _place_for_copy(data) as place:
+            return _write_copy(data, place, write)
+    except OSError as failure:
+        if failure.errno not in TAKEN_AWAY or is_empty(data):
+            raise
+        return False
+
+
+def add_entry(data: Path, path: str, write: Callable[[int], None]) -> None:
+    """Have *write* fill a directory, and move *path* from there to the same place in *data*.
+
+    Missing parents come along. No link is followed, since containers may run meanwhile.
+    Raises FileExistsError, what *write* does, OSError.
+    """
+    with _place_for_copy(data) as place, ExitStack() as stack:
+        source = stack.enter_context(_opened(place))
+        write(source)
+        sync_file_system(data)
+        target = stack.enter_context(_opened(data.resolve()))
+        *parents, last = path.split("/")
+        for name in parents:
+            if not os.path.lexists(inner := Path(f"/proc/self/fd/{target}/{name}")):
+                last = name
+                break
+            source = stack.enter_context(_opened(Path(f"/proc/self/fd/{source}/{name}")))
+            target = stack.enter_context(_opened(inner))
+        if os.path.lexists(f"/proc/self/fd/{target}/{last}"):
+            raise FileExistsError(path)
+        os.rename(last, last, src_dir_fd=source, dst_dir_fd=target)
+        os.fsync(target)
+
+
+@contextmanager
+def _place_for_copy(data: Path) -> Iterator[Path]:
+    """A new directory in COPYING, of which nothing is left after the block."""
     own = _new_name()
     (data / COPYING).mkdir(mode=0o700, exist_ok=True)
     _writing.add(own)
@@ -182,14 +218,10 @@ def make_copy(data: Path, write: Callable[[int], None]) -> bool:
             place = Path(f"/proc/self/fd/{copying}/{own}")
             place.mkdir(mode=0o700)
             try:
-                return _write_copy(data, place, write)
+                yield place
             finally:
                 with suppress(OSError):
                     remove_all(place)
-    except OSError as failure:
-        if failure.errno not in TAKEN_AWAY or is_empty(data):
-            raise
-        return False
     finally:
         _writing.discard(own)
         with suppress(OSError):  # another copy is in it
