@@ -126,6 +126,24 @@ def is_unsettled(current: Service | None, service: Service) -> bool:
     return not _data_of(service) <= _mounted(current)
 
 
+def is_being_placed(view: View, volumes: Set[str], seconds: float) -> bool:
+    """Whether a service of the last *seconds* has one of *volumes*, and is about to get its node.
+
+    Docker's client creates the services of a stack faster than the scheduler places them.
+    """
+    for service in view.state.services.values():
+        is_due = service.spec.schedule is None and service.spec.mode != Replicated(0)
+        if (
+            is_due
+            and view.now - service.created_at < seconds
+            and volumes & tied_volumes(service).keys()
+        ):
+            tasks = (task for task in view.state.tasks.values() if task.service == service.id)
+            if not any(task.node or task.id in view.explanations for task in tasks):
+                return True
+    return False
+
+
 def _data_of(service: Service) -> set[str]:
     return {*tied_volumes(service), *binding_directories(service, written_paths(service.spec))}
 

@@ -6,7 +6,7 @@ import pytest
 
 from swarmlet.api.monitoring.data import data_conditions
 from swarmlet.api.monitoring.site import Severity
-from swarmlet.manager.volumeplacement import DataPlan, Survey, place, with_data
+from swarmlet.manager.volumeplacement import DataPlan, Survey, is_being_placed, place, with_data
 from swarmlet.model import (
     Availability,
     Global,
@@ -248,6 +248,16 @@ def test_a_group_that_no_node_suits_is_refused():
     for name in ("backup", "new"):
         with pytest.raises(Refused, match="service db uses volume data on node n2"):
             shop.deploy(user(name, READ, on="n1"))
+
+
+@pytest.mark.parametrize("on", ["n2", "nowhere"])
+def test_a_change_waits_until_the_scheduler_has_seen_an_earlier_user_of_its_volume(on):
+    shop = Shop()
+    shop.add_service(user("db", DATA, on=on))
+    assert is_being_placed(shop.view, {"data"}, 3)
+    assert not is_being_placed(shop.view, {"other"}, 3)
+    shop.look()
+    assert not is_being_placed(shop.view, {"data"}, 3)
 
 
 @pytest.mark.parametrize("mode", [Replicated(1), ReplicatedJob()])

@@ -14,6 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import field, replace
 
+import trio
+
 from swarmlet.api.cluster import volumechanges
 from swarmlet.api.cluster.mountchecks import ask_nodes, declared_volumes
 from swarmlet.api.cluster.volumechanges import Replacement
@@ -41,6 +43,9 @@ from swarmlet.model.replicatedvolumes import named_mounts
 from swarmlet.model.routes import FUNCTION
 from swarmlet.model.validation import check_service
 from swarmlet.util.records import dataclass
+
+#: Seconds that a change waits for the scheduler to place a new service that has its volumes.
+PLACING_SECONDS, PLACING_LOOKS = 3.0, 60
 
 
 @dataclass(slots=True)
@@ -92,6 +97,10 @@ async def examine(call: Call, specs: Sequence[ServiceSpec], *, is_plan: bool = F
         paths.update(set(written_paths(service.spec)).difference(had))
     survey = await _survey(call, {name for name in names | paths if name and "{{" not in name})
     services = [_with_default_copies(view, service, survey) for service in services]
+    for _ in range(PLACING_LOOKS if names else 0):
+        if not volumeplacement.is_being_placed(call.view, names, PLACING_SECONDS):
+            break
+        await trio.sleep(PLACING_SECONDS / PLACING_LOOKS)
 
     view, found = call.view, Findings()
     placed = volumeplacement.place(
