@@ -448,7 +448,8 @@ class _Planner:
         storage = self._storage
         if not self._view.is_up(node) or any(storage.error(v, node) for v in group.volumes):
             return False
-        if any(storage.is_name_taken(volume, node) for volume in group.volumes):
+        # The writer has a plain volume of that name for a moment, at the end of a conversion.
+        if any(v.writer != node and storage.is_name_taken(v, node) for v in group.volumes):
             return False
         lacking = [volume for volume in group.volumes if node not in volume.nodes]
         has_room = not lacking or sum(v.size for v in lacking) <= storage.free_bytes(node)

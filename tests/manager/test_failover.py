@@ -96,6 +96,14 @@ def test_what_would_keep_the_tasks_from_the_other_node_is_named():
     assert "n2 (insufficient memory)" in health(swarm)
 
 
+def test_the_writer_stays_while_a_conversion_has_not_removed_the_plain_volume():
+    swarm = Swarm(3)
+    swarm.create()
+    swarm.with_plain_volume.add("n1")
+    swarm.tick()
+    assert swarm.nodes_of(start(swarm, spec_of())) == ["n1"]
+
+
 def test_manual_failover_promises_nothing():
     swarm, _ = database(2, with_task(spec_of(), placement=only_on("n1")), failover="manual")
     assert health(swarm) == "healthy"
