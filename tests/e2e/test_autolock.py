@@ -8,19 +8,11 @@ from functools import partial
 import pytest
 
 from tests.e2e.cluster import swarm
-from tests.e2e.test_recovery import info, managers_in, raft, voters
+from tests.e2e.test_recovery import have_log_key, info, managers_in, raft, voters
 from tests.lab import Host, Lab, eventually
 from tests.pages import is_shown
 
 pytestmark = pytest.mark.level5
-
-
-async def have_log_key(number: int, *hosts: Host) -> None:
-    for host in hosts:
-        await eventually(
-            partial(raft, host),
-            until=lambda state: (state["LogKey"], state["LogKeyChanging"]) == (number, False),
-        )
 
 
 async def power_on(*hosts: Host, new_board: Host | None = None) -> None:

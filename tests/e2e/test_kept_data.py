@@ -76,7 +76,7 @@ async def test_backup_prune_and_another_board() -> None:
             await worker.wait_ready()
             if not is_replaced:
                 await eventually(lambda: worker.run(*read), until=lambda r: r.stdout == "precious")
-        assert "stored secrets do not open on this machine" in worker.last_words(200)
+        assert "stored key does not open on this machine" in worker.last_words(200)
         assert not worker.main_pids()
         await worker.run("swarmlet", "volume", "create", "spare")
         refused = await worker.run("swarmlet", "volume", "prune", "-af", check=False)

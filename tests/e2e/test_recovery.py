@@ -32,6 +32,14 @@ def managers_in(table: str) -> list[str]:
     return sorted(set(table.split()) & {"Leader", "Reachable", "Unreachable"})
 
 
+async def have_log_key(number: int, *hosts: Host) -> None:
+    for host in hosts:
+        await eventually(
+            lambda host=host: raft(host),
+            until=lambda state: (state["LogKey"], state["LogKeyChanging"]) == (number, False),
+        )
+
+
 async def voters(host: Host, count: int) -> None:
     """Wait until *host* sees so many voters, and a leader."""
     await eventually(
@@ -180,10 +188,10 @@ async def test_four_managers_bear_the_loss_of_two_one_after_the_other():
 
 async def test_a_manager_without_a_vote_names_the_voters_that_are_locked():
     async with swarm(4, 0, image=False) as s:
+        await have_log_key(1, s.first)  # which seals them
         await s.first.run("swarmlet", "update", "--autolock")
         key = (await s.first.run("swarmlet", "unlock-key", "-q")).stdout.strip()
-        for host in s.hosts:
-            await eventually(lambda host=host: list(host.state_dir.glob("identity/log-1.key")))
+        await have_log_key(2, *s.hosts)
         standby = await standby_of(s)
         voting = [host for host in s.hosts if host is not standby]
         a, b, c = (host.name for host in voting)
@@ -265,31 +273,23 @@ async def test_every_manager_changes_the_key_of_its_log_also_one_that_was_away()
     def keys(host: Host) -> set[str]:
         return {path.name for path in (host.state_dir / "identity").glob("log-*.key")}
 
-    async def has_key(host: Host, number: int) -> None:
-        await eventually(
-            lambda: raft(host),
-            until=lambda state: (state["LogKey"], state["LogKeyChanging"]) == (number, False),
-        )
-
     async with swarm(3, 0) as s:
         h1, h2, h3 = s.hosts
-        await voters(h1, 3)
+        await have_log_key(1, *s.hosts)  # which seals them
         await h3.stop_daemon()
         done = await h1.run("swarmlet", "update", "--rotate-log-key")
         assert is_shown("security.md", "swarmlet update --rotate-log-key", done.stdout), done
-        for host in (h1, h2):
-            await has_key(host, 1)
-            assert keys(host) == {"log-1.key"}
-        assert not keys(h3)
+        await have_log_key(2, h1, h2)
+        assert [keys(host) for host in s.hosts] == [{"log-2.key"}, {"log-2.key"}, {"log-1.key"}]
         await h3.start_daemon()
         await h3.wait_ready()
-        await has_key(h3, 1)
-        assert keys(h3) == {"log-1.key"}
+        await have_log_key(2, h3)
+        assert keys(h3) == {"log-2.key"}
         await h2.kill()
         await h2.boot()
         await h2.start_daemon()
         await h2.wait_ready()
-        await has_key(h2, 1)
+        await have_log_key(2, h2)
         await s.create("web")
 
 
