@@ -30,8 +30,8 @@ PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 NETWORK_FILES = ("/etc/resolv.conf", "/usr/local/share/ca-certificates")
 NETWORK_VARIABLES = re.compile(r"(?i)(https?|no)_proxy|SSL_CERT_FILE|PIP_(INDEX_URL|CERT)|.*_CA_.*")
 APT_SETTINGS = ("Check-Date", "Check-Valid-Until", "http::Proxy", "https::Proxy")
-#: A few tests of each level. Collecting them imports every test's module.
-SOME_TESTS = "test_records or test_autolock or test_architecture or test_lab"
+#: A few tests of rules, of the lab, and of a swarm with an encrypted network.
+SOME_TESTS = "tests/cluster tests/test_lab.py tests/test_quickstart.py"
 
 
 class Failure(Exception):
@@ -96,7 +96,7 @@ async def check_install(machine: Machine) -> None:
 
 async def check_test(machine: Machine) -> None:
     await machine.bring_micromamba_for("scripts/test")
-    await machine.run(f"scripts/test -k '{SOME_TESTS}'", online=True)
+    await machine.run(f"scripts/test -k test_ -- {SOME_TESTS}", online=True)
 
 
 CHECKS: dict[str, Callable[[Machine], Awaitable[None]]] = {
