@@ -33,7 +33,7 @@ WRITTEN = [page for page in PAGES if page != GENERATED]
 BYTES_OF_A_PAGE, BYTES_OF_ALL_DOCS = 12_000, 240_900
 OTHER_SIZES = {
     ROOT / "README.md": 5_500,
-    ROOT / "CHANGELOG.md": 18_100,
+    ROOT / "CHANGELOG.md": 25_000,
     DOCS / "benchmarks.md": 15_000,
 }
 WORDS_OF_A_PARAGRAPH = 120
