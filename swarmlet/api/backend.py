@@ -314,6 +314,25 @@ class LocalStatus:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreRequest:
+    listen: str = ""
+    advertise: str = ""
+    rehearses: bool = False
+    takes_over: bool = False
+    force: bool = False  # although the original is alive
+    only_checks: bool = False
+    pauses_backups: bool = False  # more is to be restored afterwards
+    after: int = 0  # the last take-over that the caller knows of
+    kept: tuple[str, ...] | None = None  # the volumes that are not the rehearsal's; None: all
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Restored:
+    node: NodeId
+    excluded: tuple[str, ...]  # the volumes and directories that its schedule leaves out
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class InitRequest:
     """Empty means: as the daemon was started."""
 
@@ -606,7 +625,7 @@ class LocalNode(Protocol):
         """
         ...
 
-    async def restore(self, file: IO[bytes], phrase: str, *, listen: str, advertise: str) -> NodeId:
+    async def restore(self, file: IO[bytes], phrase: str, request: RestoreRequest) -> Restored:
         """Become the manager that made the backup in *file*, which is read in a thread."""
         ...
 

@@ -13,9 +13,12 @@ from swarmlet.cli.archives import write_archive
 from swarmlet.cli.common import confirm, prompt, read_password
 from swarmlet.cli.declare import File, argument, command, option, pass_app
 from swarmlet.cli.swarm import ADVERTISE, LISTEN
+lazy from swarmlet.client.sync import Refused
+lazy from swarmlet.model.restores import MODE_REQUIRED, REHEARSE, TAKE_OVER
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import IO, Any
 
 MAGIC = b"swarmlet-backup "
@@ -26,6 +29,16 @@ _phrase_file = option(
     metavar="FILE",
     help="Read the passphrase from the first line of a file; - is the standard input.",
 )
+
+
+def mode_options[F: Callable[..., Any]](function: F) -> F:
+    for flag, text in (
+        ("--force", "Take over although the original is alive."),
+        ("--take-over", "Replace the original: at its hub, in its repository, and on its LAN."),
+        ("--rehearse", "Try the backup out, without touching anything outside this host."),
+    ):
+        option(flag, is_flag=True, help=text)(function)
+    return function
 
 
 @command()
@@ -52,6 +65,7 @@ def backup(app: App, output: str, passphrase_file: IO[bytes] | None, allow_stale
 
 @command()
 @argument("file", type=File("rb"))
+@mode_options
 @ADVERTISE
 @LISTEN
 @_phrase_file
@@ -59,6 +73,9 @@ def backup(app: App, output: str, passphrase_file: IO[bytes] | None, allow_stale
 def restore(
     app: App,
     file: IO[bytes],
+    rehearse: bool,
+    take_over: bool,
+    force: bool,
     advertise_addr: str,
     listen_addr: str,
     passphrase_file: IO[bytes] | None,
@@ -67,26 +84,60 @@ def restore(
 
     For a swarm whose managers are lost, on a host that is in no swarm; its address may be another
     one. Nodes that live on come back by themselves; former managers are workers until they are
-    promoted. Restore volumes first: tasks start at once. It is refused while a manager of the
-    swarm answers.
+    promoted. Restore volumes first: tasks start at once. It is refused while the original is seen
+    to be alive, unless it is a rehearsal.
 
-    swarmlet restore site-2026-12-22.backup --advertise-addr 10.0.0.7
+    swarmlet restore site-2026-12-22.backup --take-over --advertise-addr 10.0.0.7
     """
     if (magic := file.read(len(MAGIC))) != MAGIC:  # before a passphrase is asked for
         raise Failure(f"{file.name} is not a file that `swarmlet backup` made")
     phrase = _passphrase(passphrase_file, new=False)
-    pieces = app.client.stream(
-        "POST",
-        "/swarmlet/restore",
-        pieces=chain([magic], iter(partial(file.read, 1 << 18), b"")),
-        query={"advertise": advertise_addr or None, "listen": listen_addr or None},
-        headers={"X-Passphrase": base64.b64encode(phrase.encode()).decode()},
-    )
-    node = json.loads(b"".join(pieces))
+
+    def send(mode: str) -> Any:
+        if file.seekable():  # it is sent again after the question
+            file.seek(len(magic))
+        addresses = {"advertise": advertise_addr or None, "listen": listen_addr or None}
+        pieces = app.client.stream(
+            "POST",
+            "/swarmlet/restore",
+            pieces=chain([magic], iter(partial(file.read, 1 << 18), b"")),
+            query={**addresses, "mode": mode, "force": force},
+            headers={"X-Passphrase": base64.b64encode(phrase.encode()).decode()},
+        )
+        return json.loads(b"".join(pieces))
+
+    mode, node = in_chosen_mode(send, rehearse, take_over, may_ask=file.seekable())
     emit(f"The swarm is restored: this host is its manager {node}. See `swarmlet node ls`.")
-    emit("Its nodes and join tokens are those of the backup, also if they were removed since.")
+    if mode != REHEARSE:
+        emit("Its nodes and join tokens are those of the backup, also if they were removed since.")
+    say_what_follows(app, mode)
+
+
+def in_chosen_mode[T](
+    attempt: Callable[[str], T], rehearse: bool, take_over: bool, *, may_ask: bool = True
+) -> tuple[str, T]:
+    """Call *attempt* with the mode. If none is given and the swarm needs one, ask for it."""
+    if rehearse and take_over:
+        raise Misuse("a rehearsal replaces nothing: give --rehearse alone")
+    mode = REHEARSE if rehearse else TAKE_OVER if take_over else ""
+    try:
+        return mode, attempt(mode)
+    except Refused as exc:
+        if exc.status != MODE_REQUIRED:
+            raise
+        if not (may_ask and sys.stdin.isatty()):
+            raise Misuse(str(exc)) from None
+        emit(f"{str(exc)[0].upper()}{str(exc)[1:]}.")
+    while mode not in (REHEARSE, TAKE_OVER):
+        mode = prompt(f"Type {REHEARSE} or {TAKE_OVER}").strip().removeprefix("--")
+    return mode, attempt(mode)
+
+
+def say_what_follows(app: App, mode: str) -> None:
+    if mode == REHEARSE:
+        emit("This is a rehearsal. `swarmlet backup end-rehearsal` removes it.")
     if app.client.get("/swarm")["Spec"]["EncryptionConfig"]["AutoLockManagers"]:
-        emit("So is the unlock key, which the next start asks for: see `swarmlet unlock-key` now.")
+        emit("The next start asks for the backup's unlock key: see `swarmlet unlock-key` now.")
 
 
 def _passphrase(file: IO[bytes] | None, *, new: bool) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 import time
 
@@ -279,6 +280,23 @@ def unlock_key(app: App, name: str) -> None:
             "has not been connected yet"
         )
     emit(key)
+
+
+@command()
+@argument("name", metavar="SITE")
+@pass_app
+def backup_access(app: App, name: str) -> None:
+    """Print all that opens a site's backups, for `backup restore-site --access-file`.
+
+    The site may be off. Whoever has the output can read all of its data and secrets.
+
+    swarmlet fleet backup-access shop07
+    """
+    if (access := app.client.get(f"{PATH}/sites/{name}/backup-access")["Access"]) is None:
+        raise Failure(
+            f"site {name} has shared no backups; see `swarmlet backup schedule --share-with-hub`"
+        )
+    emit(json.dumps(access))
 
 
 @command()

@@ -207,6 +207,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "rollout": ("fleet_rollout:rollout", "Show, pause, resume or roll back rollouts"),
             "update": ("fleet:update", "Change the labels and variables of sites"),
             "unlock-key": ("fleet:unlock_key", "Show the recovery key of a site's managers"),
+            "backup-access": ("fleet:backup_access", "Print all that opens a site's backups"),
             "rm": ("fleet:rm", "Remove sites"),
             "status": ("fleet:status", "Show this swarm's part in a fleet, and its link"),
             "access": ("fleet:access", "Restrict the hub to viewing this site, or lift that"),
@@ -387,7 +388,8 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "unschedule": ("backup_schedule:unschedule", "Remove the schedule"),
             "ls": ("backup_schedule:ls", "List the backups in a repository"),
             "restore-volume": ("backup_schedule:restore_volume", "Restore a volume from one"),
-            "restore-site": ("backup_schedule:restore_site", "Restore the swarm and its volumes"),
+            "restore-site": ("backup_site:restore_site", "Restore the swarm and its volumes"),
+            "end-rehearsal": ("backup_site:end_rehearsal", "Remove a rehearsal of a restore"),
         },
     ),
     "secret": (

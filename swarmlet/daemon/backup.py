@@ -29,6 +29,9 @@ import trio
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
 from raft.repair import begin_from_backup
+from swarmlet.api.backend import Restored, RestoreRequest
+from swarmlet.api.fleet.processclient import ask_hub
+from swarmlet.api.fleet.records import credentials_of
 from swarmlet.cluster.session import RESTORE_GAP, ManagerView
 from swarmlet.cluster.state import (
     SCHEMA,
@@ -43,16 +46,21 @@ from swarmlet.daemon.logkeys import keys_for_raft
 from swarmlet.daemon.manager import new_epoch
 from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import cluster_bytes
+from swarmlet.engine.volumes.store import Volumes
+from swarmlet.http.exchange import ApiError
 from swarmlet.identity import Credentials, KeyPair, NodeCertificate, Role, Vault, accept
 from swarmlet.identity.credentials import joining_context
 from swarmlet.identity.keys import BadKey
 from swarmlet.identity.rotation import Phase
 from swarmlet.identity.sealing import BadSeal, open_untrusted, seal
+from swarmlet.manager import restores
 from swarmlet.manager.errors import BadRequest, Conflicting
 from swarmlet.manager.rootrotation import authority_of, trust_of
 from swarmlet.model import Node as NodeRow
 from swarmlet.model import NodeId, Table
 from swarmlet.model import Role as NodeRole
+from swarmlet.model.replicatedvolumes import named_mounts
+from swarmlet.model.restores import MODE_REQUIRED, REHEARSAL_FOLDER
 from swarmlet.transport import Protocol
 from swarmlet.transport.dial import dial
 from swarmlet.upgrade.layout import usable_level
@@ -216,18 +224,78 @@ def _key(phrase: str, salt: bytes) -> bytes:
 
 #: Seconds for a manager named in the backup to answer.
 KNOCK_SECONDS = 3.0
+#: And for the hub, which asks the site in turn.
+HUB_SECONDS = 20.0
+
+
+def describe(backup: Backup) -> Restored:
+    schedules = backup.state.rows(Table.BACKUP_SCHEDULE).values()
+    return Restored(node=backup.node, excluded=tuple(it for s in schedules for it in s.excluded))
+
+
+async def as_requested(
+    backup: Backup, request: RestoreRequest, settings: Settings, volumes: Volumes
+) -> Backup:
+    """Return *backup* as a rehearsal or a take-over. Raises Conflicting, ApiError."""
+    state = backup.state
+    if request.rehearses:
+        here = await trio.to_thread.run_sync(volumes.all)
+        for service in state.services.values():
+            for name in (mount.source for mount in named_mounts(service.spec.task)):
+                if name in here and "device" in here[name].options:
+                    raise Conflicting(
+                        f"volume {name} of this host is a share or a disk, to which the rehearsal "
+                        "would write; remove the volume, or rehearse on another host"
+                    )
+        kept = here.keys() if request.kept is None else request.kept
+        root = str(settings.state_dir / REHEARSAL_FOLDER)
+        state = restores.rehearsing(state, backup.node, root=root, restored=here, kept=kept)
+        return replace(backup, state=state)
+    if not request.takes_over and (outside := restores.reaching_outside(state)):
+        raise ApiError(
+            MODE_REQUIRED,
+            f"this swarm reaches outside its hosts, with {', '.join(outside)}. Give --rehearse to "
+            "try the backup out with all that turned off, or --take-over to replace the original",
+        )
+    if not request.force:
+        await _refuse_beside_managers(state)
+    after = max(request.after, await _ask_hub(state, force=request.force))
+    state = restores.taking_over(state, after=after, now=time.time(), pause=request.pauses_backups)
+    return replace(backup, state=state)
+
+
+async def _ask_hub(state: ClusterState, *, force: bool) -> int:
+    """Return the last take-over that the hub knows of. Raises Conflicting if the site is alive.
+
+    A site does not depend on its hub, so one that cannot be asked prevents nothing.
+    """
+    fleet = state.find(Table.FLEET, "fleet")
+    if fleet is None or not fleet.site:
+        return 0
+    try:
+        answer = await ask_hub(credentials_of(fleet), {"Action": "probe"}, HUB_SECONDS)
+    except ApiError:
+        return 0
+    if answer["Alive"] and not force:
+        raise Conflicting(
+            f"the site {fleet.site} is still connected to its hub. Try the backup out with "
+            "--rehearse, shut the site down first, or replace it all the same with --force"
+        )
+    return int(answer["Takeover"])
 
 
 async def restore_cluster(
-    backup: Backup, *, listen: str, advertise: str, settings: Settings, vault: Vault
+    backup: Backup, request: RestoreRequest, settings: Settings, vault: Vault
 ) -> tuple[Membership, Credentials, None]:
     """Lay down what a Node begins its life with: the identity, the log, and its numbers."""
+    listen, advertise = request.listen, request.advertise
+    if request.rehearses:  # the original's nodes must not find it, even at a manager's address
+        listen = advertise = "127.0.0.1"
     reach = await find_reach(settings, listen, advertise, None)
     state = _signed_by_newest_root(backup.state)
     cluster = state.cluster
     assert cluster is not None
     node = backup.node
-    await _refuse_beside_managers(state)
 
     def lay_down() -> Credentials:
         vault.adopt_key(backup.key)
@@ -285,8 +353,8 @@ async def _refuse_beside_managers(state: ClusterState) -> None:
         raise Conflicting(
             f"the swarm of this backup still has a manager at {', '.join(sorted(answering))}, and "
             "a restore would make a second swarm. Join this host to it; if it has no leader, run "
-            "`swarmlet recover` there. To go back to the backup all the same, first run `swarmlet "
-            "leave --force` on each manager"
+            "`swarmlet recover` there. Try the backup out with --rehearse. To go back to it all "
+            "the same, first run `swarmlet leave --force` on each manager, or give --force"
         )
 
 

@@ -19,7 +19,15 @@ import trio
 
 from overlay.savedsettings import SavedSettings
 from swarmlet import VERSION
-from swarmlet.api.backend import InitRequest, JoinRequest, LocalState, LocalStatus, Proxies
+from swarmlet.api.backend import (
+    InitRequest,
+    JoinRequest,
+    LocalState,
+    LocalStatus,
+    Proxies,
+    Restored,
+    RestoreRequest,
+)
 from swarmlet.api.server import client_context, make_router, serve_tcp
 from swarmlet.daemon import hostshutdown
 from swarmlet.daemon.config import Settings, address_alone, parse_address, was_in_cluster
@@ -472,6 +480,6 @@ class Daemon:
     async def backup(self, phrase: str) -> tuple[Iterator[bytes], str]:
         return await (await self._belong()).backup(phrase)
 
-    async def restore(self, file: IO[bytes], phrase: str, *, listen: str, advertise: str) -> NodeId:
+    async def restore(self, file: IO[bytes], phrase: str, request: RestoreRequest) -> Restored:
         belonging = await self._belong()
-        return await belonging.restore(file, phrase, listen=listen, advertise=advertise)
+        return await belonging.restore(file, phrase, request)

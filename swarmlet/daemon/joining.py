@@ -53,6 +53,7 @@ from swarmlet.identity import (
     parse_token,
 )
 from swarmlet.manager.errors import BadRequest, Unavailable
+from swarmlet.model.restores import REHEARSAL_FOLDER
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
@@ -185,6 +186,7 @@ async def forget_cluster(settings: Settings, vault: Vault) -> None:
         for path in (*files_of(state / JOURNAL), state / COPY_NOTE, state / SUPERSEDED_NOTE):
             remove_all(path)
         remove_log(state)
+        remove_all(state / REHEARSAL_FOLDER)
         vault.erase()
 
     await trio.to_thread.run_sync(forget)

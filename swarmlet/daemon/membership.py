@@ -26,6 +26,8 @@ from swarmlet.api.backend import (
     LocalState,
     LocalStatus,
     ManagerAddress,
+    Restored,
+    RestoreRequest,
 )
 from swarmlet.cluster.assignment import ADVICE_FOR_AHEAD
 from swarmlet.cluster.state import SCHEMA
@@ -62,7 +64,14 @@ from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.waiting import Stopped, leaf_of, run_unless, wait_any
 lazy from swarmlet.cluster.store import NotLeader
-lazy from swarmlet.daemon.backup import back_up, read_backup_untrusted, restore_cluster
+lazy from swarmlet.daemon.backup import (
+    Backup,
+    as_requested,
+    back_up,
+    describe,
+    read_backup_untrusted,
+    restore_cluster,
+)
 lazy from swarmlet.daemon.founding import found_cluster
 lazy from swarmlet.daemon.logkeys import keys_for_raft
 lazy from swarmlet.daemon.recovery import NodeRecovery
@@ -377,21 +386,33 @@ class MembershipController:
             raise Conflicting(f"this manager cannot make a backup: {node.lock}")
         if node is None or node.manager is None or node.manager.store.state.cluster is None:
             raise Conflicting("only a manager of a swarm can make a backup of it")
+        if node.manager.store.state.cluster.rehearsal is not None:
+            raise Conflicting("this swarm is a rehearsal, whose backup would pass for the real one")
         return await back_up(node, self._settings.host_name, phrase)
 
-    async def restore(self, file: IO[bytes], phrase: str, *, listen: str, advertise: str) -> NodeId:
+    async def restore(self, file: IO[bytes], phrase: str, request: RestoreRequest) -> Restored:
         """Become the manager that made the backup in *file*, which is read in a thread."""
+        found: list[Restored] = []
+
+        async def read() -> Backup:
+            backup = await trio.to_thread.run_sync(
+                partial(read_backup_untrusted, file, phrase, schema=SCHEMA)
+            )
+            found.append(describe(backup))
+            return await as_requested(backup, request, self._settings, self._executor.volumes)
 
         async def prepare() -> tuple[Membership, Credentials, None]:
             # The state is let go here, before the new manager loads its own copy from the disk.
-            read = partial(read_backup_untrusted, file, phrase, schema=SCHEMA)
-            backup = await trio.to_thread.run_sync(read)
-            where = {"listen": listen, "advertise": advertise}
-            return await restore_cluster(
-                backup, settings=self._settings, vault=self._vault, **where
-            )
+            return await restore_cluster(await read(), request, self._settings, self._vault)
 
-        return await self._begin_alone("restore", prepare)
+        if request.only_checks:
+            async with self._changing:
+                self._refuse_second("restore")
+                await read()
+                await forget_cluster(self._settings, self._vault)  # what an earlier try has left
+        else:
+            await self._begin_alone("restore", prepare)
+        return found[0]
 
     async def _begin_alone(self, what: str, prepare: Preparation) -> NodeId:
         """Begin as the only manager of what *prepare* lays down on the disk."""

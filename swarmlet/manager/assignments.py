@@ -543,6 +543,7 @@ class Assignments:
             encrypt_networks=cluster.spec.encrypt_networks,
             tunnel_keys_known=cluster.tunnel_keys_known,
             floating=floatingips.view_of(self._state),
+            is_rehearsal=cluster.rehearsal is not None,
         )
         return {**cluster_items(view, self._images), **self._node_items(), **self._volume_items()}
 

@@ -30,6 +30,10 @@ SEVERITIES: Final = "note", "warning", "critical"
 #: The kind of source of a stack that a site has from its hub, and the words of its one error that
 #: does not count as a failure.
 SOURCE, IMAGES_MISSING = "fleet", "its images have not arrived yet"
+#: The hub's answer to a site that was replaced.
+TAKEN_OVER: Final = "a restored copy has taken this site over, and the hub accepts only that one"
+#: For so long after that answer it counts as running. It tries again within five minutes.
+ORIGINAL_SECONDS: Final = 600.0
 STACKS_MAX: Final = 16
 #: The name of the rollout that upgrades swarmlet itself. No stack of a fleet may have it.
 UPGRADE: Final = "swarmlet"

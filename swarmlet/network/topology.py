@@ -244,6 +244,8 @@ def build(
     if not assignment.remembered:
         local = _without_taken(local, endpoints, networks)
     made = tuple(_sandboxes(tasks, networks, local, gateway, gateways, memo))
+    if any(cluster.is_rehearsal for cluster in assignment.all(Kind.CLUSTER, ClusterView)):
+        made = tuple(replace(one, gateway=None) if one.service else one for one in made)
     stacks = {service.id: service.stack for service in services}
     names = (
         *discovery.names(services, networks, endpoints, ready, begun, memo),

@@ -25,6 +25,8 @@ from swarmlet.api.backend import (
     LocalState,
     LocalStatus,
     ManagerAddress,
+    Restored,
+    RestoreRequest,
     Shared,
 )
 from swarmlet.api.convert.task import task_name
@@ -320,7 +322,7 @@ class FakeNode:
     async def backup(self, phrase: str) -> tuple[Iterator[bytes], str]:
         raise Unavailable("the fake has no backup")
 
-    async def restore(self, file: IO[bytes], phrase: str, *, listen: str, advertise: str) -> NodeId:
+    async def restore(self, file: IO[bytes], phrase: str, request: RestoreRequest) -> Restored:
         raise Unavailable("the fake has no backup")
 
     async def init(self, request: InitRequest) -> NodeId:

@@ -179,6 +179,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /swarmlet/ingress/ca",
         "GET /swarmlet/proxies/{name}",
         "GET /swarmlet/recovery-key",
+        "GET /swarmlet/restore",
         "GET /swarmlet/stacks",
         "GET /swarmlet/stacks/{name}",
         "GET /swarmlet/stacks/{name}/revisions/{number}",

@@ -12,6 +12,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from swarmlet import model
+from swarmlet.api.backend import RestoreRequest
 from swarmlet.cluster.session import RESTORE_GAP
 from swarmlet.cluster.state import SCHEMA, ClusterState
 from swarmlet.daemon.backup import (
@@ -157,8 +158,7 @@ async def test_a_node_that_missed_a_new_root_trusts_the_restored_manager(
     world.write(replace(row, ca_certificate=new.certificate, ca_key=new.key.pem) if signs else row)
     _, credentials, _ = await restore_cluster(
         Backup(NodeId(KEY.node_id), KEY, 1, world.state),
-        listen="",
-        advertise="127.0.0.1",
+        RestoreRequest(advertise="127.0.0.1"),
         settings=Settings(state_dir=tmp_path, run_dir=tmp_path),
         vault=Vault(tmp_path / "identity"),
     )

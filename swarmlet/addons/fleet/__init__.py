@@ -7,7 +7,9 @@
     orders.py       on the hub: sends each site its orders and blobs, and keeps rollouts going
     stacks.py       on a site: stores the orders as followed stacks, and tells how far they are
     upgrade.py      on a site: the same for an order to upgrade swarmlet
-    escrow.py       on a site: has the hub keep the recovery key of its managers
+    escrow.py       on a site: has the hub keep the recovery key of its managers, and what opens
+                    its backups
+    images.py       on a restored site: fetches the images that its stacks had from the hub
     project.py      the files of a Compose project, and the share of them that one site gets
     greeting.py     TLS, and the one request and answer with which a connection begins
     multiplexer.py  many byte streams over that connection, as HTTP/2 streams

@@ -1,4 +1,4 @@
-"""On a site: has the hub keep the recovery key, so that the site's managers can be sealed."""
+"""On a site: has the hub keep the recovery key of its managers, and what opens its backups."""
 
 from __future__ import annotations
 
@@ -32,6 +32,29 @@ async def escrow_key(daemon: Daemon, dialer: greeting.Dialer) -> None:
                     sent = key
                 if not found["Holder"]:
                     await daemon.ask("PUT", PATH, {"Key": key, "Holder": "hub"})
+            cursor = watched["Cursor"]
+            backoff.reset()
+        except ClientError, greeting.Unreached, greeting.Rejected:
+            await backoff.sleep()
+
+
+async def escrow_backup_access(daemon: Daemon, dialer: greeting.Dialer) -> None:
+    """Runs while a link lasts. A schedule that is not shared makes the hub forget the one before.
+
+    Without any schedule the hub keeps what it has, since the backups are still there.
+    """
+    sent: object = ...
+    cursor, backoff = "", Backoff(BACKOFF_MIN, BACKOFF_MAX)
+    while True:
+        try:
+            watched = await daemon.ask(
+                "GET", "/swarmlet/watch", kind="backup_schedule", since=cursor
+            )
+            found = await daemon.ask("GET", "/swarmlet/fleet/backup-access")
+            if found["Scheduled"] and found["Access"] != sent:
+                stream, _ = await dialer.greet({"Action": "escrow", "Access": found["Access"]})
+                await trio.aclose_forcefully(stream)
+                sent = found["Access"]
             cursor = watched["Cursor"]
             backoff.reset()
         except ClientError, greeting.Unreached, greeting.Rejected:

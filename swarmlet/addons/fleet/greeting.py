@@ -3,7 +3,11 @@
     {"Action": "join", "Token", "Name", "Labels", "Request"}   {"Certificate"}
     {"Action": "leave"}, with the site's certificate           {}
     {"Action": "link"}, with the site's certificate            {}, and then HTTP/2
+    {"Action": "images"}, likewise, from a rehearsal           {}, and then HTTP/2 for blobs alone
+    {"Action": "probe"}, likewise, before a take-over          {"Alive", "Takeover"}
+    {"Action": "escrow", "Key" or "Access"}, likewise          {}
 
+A restored site adds its "Takeover", and the hub refuses any copy of the site with a lower one.
 A refusal is {"Error"}. A message is JSON after its length in four bytes. So are reports and orders.
 """
 
@@ -82,7 +86,10 @@ class Dialer:
     """Reaches the hub whose certificate has the fingerprint *pin*. *identity* is a site's
     certificate with its key."""
 
-    def __init__(self, addresses: Sequence[str], pin: str, identity: str = "") -> None:
+    def __init__(
+        self, addresses: Sequence[str], pin: str, identity: str = "", takeover: int = 0
+    ) -> None:
+        self._takeover = {"Takeover": takeover} if takeover else {}
         self._addresses, self._pin = list(addresses), pin
         self._context = context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -117,7 +124,7 @@ class Dialer:
             await stream.do_handshake()
             if fingerprint(stream.peer_certificate() or b"") != self._pin:
                 raise Unreached("it has another certificate than this fleet's hub")
-            await send(stream, request)
+            await send(stream, {**request, **self._takeover})
             answer = await receive(stream)
             if "Error" in answer:
                 raise Rejected(answer["Error"])

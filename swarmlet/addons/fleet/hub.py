@@ -7,8 +7,10 @@ POST /sites/NAME            upgrades to a connection to that site's API, for ?us
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
 from dataclasses import field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,7 +33,14 @@ from swarmlet.http.exchange import (
     json_response,
 )
 from swarmlet.http.listeners import serve_unix
-from swarmlet.model.fleet import PROCESS_SOCKET, fingerprint, read_report_untrusted
+from swarmlet.model.fleet import (
+    ORIGINAL_SECONDS,
+    PROCESS_SOCKET,
+    TAKEN_OVER,
+    fingerprint,
+    read_report_untrusted,
+)
+from swarmlet.model.restores import TAKEOVER_MAX
 from swarmlet.streams.splice import splice
 from swarmlet.streams.tls import TlsStream
 from swarmlet.util.records import dataclass
@@ -44,8 +53,10 @@ STRANGERS_MAX = 256
 LINKS_MAX = 3
 #: The least time between two reports of a link, and between two tries to ask the daemon.
 REPORT_SECONDS = RETRY_SECONDS = 1.0
-#: The least time between two recovery keys of a site.
+#: The least time between two writes that a site asks for.
 KEY_SECONDS = 5.0
+#: For a site to show that it is alive. A dead one's link is noticed only much later.
+PROBE_SECONDS, PROBE_LOOK_SECONDS = 8.0, 0.1
 
 
 @dataclass(slots=True)
@@ -58,6 +69,22 @@ class Site:
     last_report: dict[str, Any] | None = None
     heard_at: float | None = None
     key_due_at: float = 0.0
+    takeover: int = 0
+    original_until: float = 0.0
+    rehearsals: dict[trio.CancelScope, None] = field(default_factory=dict)
+
+    async def signal(self, path: str) -> bool:
+        """Open a stream without content on each link. Return whether the site answers."""
+        links, began = list(self.links), trio.current_time()
+        async with AsyncExitStack() as channels:
+            for link in links:
+                with suppress(trio.BrokenResourceError):
+                    await channels.enter_async_context(link.open(path))
+            with trio.move_on_after(PROBE_SECONDS if links else 0):
+                while all(link.heard_at <= began for link in links):  # noqa: ASYNC110
+                    await trio.sleep(PROBE_LOOK_SECONDS)
+                return True
+        return False
 
     def best_link(self) -> Multiplexer | None:
         """The one that has reported last. A manager that is cut off from a leader comes second."""
@@ -73,6 +100,7 @@ class Site:
         best = self.best_link()
         return {
             "Connected": best is not None,
+            "OriginalRuns": trio.current_time() < self.original_until,
             "SilentSeconds": None if heard_at is None else trio.current_time() - heard_at,
             "Report": self.reports[best].report if best else self.last_report,
             "HealthySeconds": self.reports[best].healthy_seconds() if best else {},
@@ -88,7 +116,7 @@ class Hub:
         self._strangers: dict[trio.CancelScope, None] = {}
         self._loading = trio.Lock()
         self._asking = trio.CapacityLimiter(4)  # strangers must not keep the daemon busy
-        self._keep(credentials["Sites"])
+        self._keep(credentials)
 
     async def run(self, folder: Path) -> None:
         async with trio.open_nursery() as nursery:
@@ -116,19 +144,23 @@ class Hub:
     async def _load_sites(self) -> None:
         """Raises ClientError."""
         async with self._loading:
-            self._keep((await self._daemon.ask("GET", "/swarmlet/fleet/credentials"))["Sites"])
+            self._keep(await self._daemon.ask("GET", "/swarmlet/fleet/credentials"))
 
-    def _keep(self, names: dict[str, str]) -> None:
+    def _keep(self, credentials: dict[str, Any]) -> None:
+        names, takeovers = credentials["Sites"], credentials.get("Takeovers", {})
         for key in self._sites.keys() - names.keys():
-            for scope in self._sites.pop(key).links.values():
+            gone = self._sites.pop(key)
+            for scope in *gone.links.values(), *gone.rehearsals:
                 scope.cancel()
         for key in names.keys() - self._sites.keys():
             self._sites[key] = Site(names[key])
+        for site in self._sites.values():
+            site.takeover = max(site.takeover, takeovers.get(site.name, 0))
 
     # Connections.
 
     async def _serve(self, plain: trio.SocketStream) -> None:
-        stream, site = TlsStream(plain, self._context, server_side=True), None
+        stream, follows = TlsStream(plain, self._context, server_side=True), None
         with trio.move_on_after(greeting.GREETING_SECONDS) as scope:
             if len(self._strangers) >= STRANGERS_MAX:
                 del self._strangers[oldest := next(iter(self._strangers))]
@@ -136,17 +168,18 @@ class Hub:
             self._strangers[scope] = None
             try:
                 await stream.do_handshake()
-                site = await self._greet(stream)
+                follows = await self._greet(stream)
             finally:
                 self._strangers.pop(scope, None)
-        if site is not None:
-            await self._link(site, stream)
+        if follows is not None:
+            await follows()
 
-    async def _greet(self, stream: TlsStream) -> Site | None:
-        """Answer the greeting. Return the site if its link follows."""
+    async def _greet(self, stream: TlsStream) -> Callable[[], Awaitable[None]] | None:
+        """Answer the greeting. Return what serves the connection, if it goes on."""
         request = await greeting.receive(stream)
         action, key = request.pop("Action", None), fingerprint(stream.peer_certificate() or b"")
-        site, answer = self._sites.get(key), {}
+        site, takeover = self._sites.get(key), request.pop("Takeover", 0)
+        answer: dict[str, Any] = {}
         try:
             if action == "join":
                 async with self._asking:
@@ -154,26 +187,71 @@ class Hub:
                 await self._load_sites()
             elif site is None:
                 answer = {"Error": "the hub does not know this site, or has removed it"}
+            elif action == "probe":
+                answer = {"Alive": await site.signal("/probe"), "Takeover": site.takeover}
+            elif action == "images":
+                pass
+            elif not await self._is_newest_copy(site, takeover):
+                answer = {"Error": TAKEN_OVER}
             elif action == "leave":
                 await self._daemon.ask("POST", f"/swarmlet/fleet/sites/{site.name}/leave")
             elif action == "escrow":
-                await self._keep_key(site, request.get("Key"))
+                name, part = (
+                    ("backup-access", "Access") if "Access" in request else ("recovery-key", "Key")
+                )
+                await self._store(site, name, {part: request.get(part)})
             elif action != "link":
                 answer = {"Error": "the hub does not know this request; upgrade it"}
         except ClientError as exc:
             is_final = isinstance(exc, Refused) and exc.status < 500
             answer = answer or {"Error": str(exc) if is_final else "the hub is busy; try again"}
         await greeting.send(stream, answer)
-        return self._sites.get(key) if action == "link" and not answer else None
+        if answer or (site := self._sites.get(key)) is None:
+            return None
+        if action == "link" and takeover == site.takeover:  # no other has come meanwhile
+            return partial(self._link, site, stream)
+        return partial(self._serve_rehearsal, site, stream) if action == "images" else None
 
-    async def _keep_key(self, site: Site, key: object) -> None:
+    async def _is_newest_copy(self, site: Site, takeover: object) -> bool:
+        """A copy that has taken the site over ends the original's links. Raises ClientError."""
+        if not isinstance(takeover, int) or takeover >= TAKEOVER_MAX:
+            return False
+        if takeover > site.takeover:
+            try:
+                await self._store(site, "takeover", {"Takeover": takeover})
+            except Refused as exc:  # during its own upgrade, the hub keeps it in memory
+                if exc.status >= 500:
+                    raise
+            if takeover >= site.takeover:
+                site.takeover, site.original_until = takeover, 0.0
+                for scope in site.links.values():
+                    scope.cancel()
+        if takeover < site.takeover:
+            site.original_until = trio.current_time() + ORIGINAL_SECONDS
+            await site.signal("/original")
+        return takeover == site.takeover
+
+    async def _store(self, site: Site, name: str, body: dict[str, Any]) -> None:
         """Raises ClientError."""
-        # A new key is a write, so a site must not send them as fast as it likes.
+        # It may be a write, so a site must not send them as fast as it likes.
         due = site.key_due_at = max(trio.current_time(), site.key_due_at) + KEY_SECONDS
         await trio.sleep_until(due - KEY_SECONDS)
         async with self._asking:
-            path = f"/swarmlet/fleet/sites/{site.name}/recovery-key"
-            await self._daemon.ask("PUT", path, {"Key": key})
+            await self._daemon.ask("PUT", f"/swarmlet/fleet/sites/{site.name}/{name}", body)
+
+    async def _serve_rehearsal(self, site: Site, stream: TlsStream) -> None:
+        """It gets blobs, and neither orders nor calls. Nothing counts it as the site."""
+        link = Multiplexer(stream)
+        for old in list(site.rehearsals)[: 1 - LINKS_MAX]:
+            old.cancel()
+        async with trio.open_nursery() as nursery:
+            site.rehearsals[nursery.cancel_scope] = None
+            try:
+                nursery.start_soon(self._orders.serve_blobs, site.name, link)
+                await link.run()
+            finally:
+                del site.rehearsals[nursery.cancel_scope]
+            nursery.cancel_scope.cancel()
 
     async def _link(self, site: Site, stream: TlsStream) -> None:
         link = Multiplexer(stream)

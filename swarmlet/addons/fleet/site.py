@@ -1,6 +1,6 @@
 """Keeps a site's link to its hub. It serves the daemon at a Unix socket:
 
-GET /state    {"Error"}, which is empty while the link is up
+GET /state    {"Error", "OriginalRuns"}; the error is empty while the link is up
 GET /blobs/DIGEST?offset=    as the hub's daemon answers it (api/fleet/images.py)
 """
 
@@ -17,7 +17,7 @@ from typing import Any
 import trio
 
 from swarmlet import VERSION
-from swarmlet.addons.fleet import escrow, greeting
+from swarmlet.addons.fleet import escrow, greeting, images
 from swarmlet.addons.fleet.multiplexer import Channel, Multiplexer
 from swarmlet.addons.fleet.stacks import Stacks
 from swarmlet.addons.fleet.upgrade import Upgrade
@@ -26,7 +26,14 @@ from swarmlet.client.sync import ClientError
 from swarmlet.http.exchange import Answer, ApiError, Request, Send, Streamed, json_response
 from swarmlet.http.listeners import serve_unix
 from swarmlet.http.serving import contained
-from swarmlet.model.fleet import PROCESS_SOCKET, TUNNEL_SOCKET, read_report_untrusted, rollouts_in
+from swarmlet.model.fleet import (
+    ORIGINAL_SECONDS,
+    PROCESS_SOCKET,
+    TAKEN_OVER,
+    TUNNEL_SOCKET,
+    read_report_untrusted,
+    rollouts_in,
+)
 from swarmlet.streams.splice import splice
 from swarmlet.util.backoff import Backoff
 from swarmlet.util.waiting import Notifier, wait_any
@@ -47,13 +54,18 @@ ORDERS_BYTES_MAX = 4 << 20
 
 def dialer_of(credentials: Mapping[str, Any]) -> greeting.Dialer:
     identity = credentials.get("Certificate", "") + credentials.get("Key", "")
-    return greeting.Dialer(credentials["Addresses"], credentials["Fingerprint"], identity)
+    takeover = credentials.get("Takeover", 0)
+    return greeting.Dialer(credentials["Addresses"], credentials["Fingerprint"], identity, takeover)
 
 
 class Agent:
     def __init__(self, daemon: Daemon, credentials: dict[str, Any]) -> None:
         self._daemon, self._dialer = daemon, dialer_of(credentials)
         self._view_only = credentials["ViewOnly"]
+        #: Its link is for images alone, and the hub does not take it for the site.
+        self._is_rehearsal = bool(credentials.get("Rehearsal"))
+        self._is_restored = self._is_rehearsal or bool(credentials.get("Takeover"))
+        self._original_until = 0.0
         self._error = "it is connecting"
         self._stacks = Stacks(daemon, credentials["Name"])
         self._upgrade = Upgrade(daemon)
@@ -68,12 +80,14 @@ class Agent:
             while True:
                 began, pause = trio.current_time(), 0.0
                 try:
-                    stream, _ = await self._dialer.greet({"Action": "link"})
+                    action = "images" if self._is_rehearsal else "link"
+                    stream, _ = await self._dialer.greet({"Action": action})
                 except greeting.Unreached as exc:
                     self._note(str(exc))
                 except greeting.Rejected as exc:
                     self._note(str(exc))
-                    await escrow.forget_hub(self._daemon)
+                    if not self._is_rehearsal and str(exc) != TAKEN_OVER:
+                        await escrow.forget_hub(self._daemon)
                     pause = REJECTED_SECONDS
                 else:
                     self._note("")
@@ -91,7 +105,8 @@ class Agent:
 
     async def _respond(self, request: Request) -> Answer:
         if request.path == "/state":
-            return json_response({"Error": self._error})
+            original_runs = trio.current_time() < self._original_until
+            return json_response({"Error": self._error, "OriginalRuns": original_runs})
         with trio.move_on_after(0 if self._error else OFFER_SECONDS):
             channel, done = await self._offered.receive()
             return await self._fetch_blob(request, channel, done)
@@ -121,10 +136,13 @@ class Agent:
                 def accept(channel: Channel, headers: Mapping[str, str]) -> None:
                     nursery.start_soon(self._serve, folder, channel, headers)
 
-                if (
-                    not self._view_only
-                ):  # with a disk, the key opens all that such a hub may not see
+                # With a disk, the key opens all that a hub with `view` access may not see.
+                if not (self._view_only or self._is_rehearsal):
                     nursery.start_soon(escrow.escrow_key, self._daemon, self._dialer)
+                if not self._is_rehearsal:
+                    nursery.start_soon(escrow.escrow_backup_access, self._daemon, self._dialer)
+                if self._is_restored:
+                    nursery.start_soon(images.fetch_missing, self._daemon, self._is_rehearsal)
                 await Multiplexer(stream, accept).run()
                 nursery.cancel_scope.cancel()
         finally:
@@ -140,6 +158,8 @@ class Agent:
                     case "/blobs":
                         await self._offer.send((channel, done := trio.Event()))
                         await done.wait()
+                    case "/original":
+                        self._original_until = trio.current_time() + ORIGINAL_SECONDS
                     case "/api":
                         async with await trio.open_unix_socket(folder / TUNNEL_SOCKET) as api:
                             await api.send_all(f"{headers['caller']}\n".encode())

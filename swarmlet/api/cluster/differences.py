@@ -98,7 +98,8 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             return row.site or "hub", settings | {"JoinTokens": _Hidden(row.token_key)}
         case FleetSite():
             variables = {name: _Hidden(value) for name, value in row.variables.items()}
-            return row.id, {"Labels": dict(row.labels), "Variables": variables}
+            settings = {"Labels": dict(row.labels), "Variables": variables}
+            return row.id, settings | ({"Takeover": row.takeover} if row.takeover else {})
         case FleetToken():
             limits = {"Site": row.site, "Labels": dict(row.labels), "Uses": row.uses_max or None}
             return row.short_id, limits | {"ExpiresAt": timestamp(row.expires_at)}

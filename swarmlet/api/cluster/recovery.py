@@ -15,6 +15,7 @@ from typing import Any
 
 import trio
 
+from swarmlet.api.backend import RestoreRequest
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
 from swarmlet.api.raftstate import RaftState
@@ -28,6 +29,7 @@ from swarmlet.http.exchange import (
     json_response,
     maybe_old,
 )
+from swarmlet.model.restores import REHEARSE, TAKE_OVER, TAKEOVER_MAX
 
 
 def write_state(state: RaftState) -> dict[str, Any]:
@@ -111,6 +113,9 @@ ROUTES = (
 #
 # POST /swarmlet/backup    {"Passphrase": …, "AllowStale": false}; answers with the file
 # POST /swarmlet/restore   the file; X-Passphrase in base64, ?listen=&advertise= as in /swarm/init
+#                          ?mode=rehearse|take-over; without one, 428 if the swarm reaches outside
+#                          ?force=1&check=1&pause=1&after=&kept= as in RestoreRequest
+# GET /swarmlet/restore    {"Takeover", "Rehearsal": {"Volumes"} or null}
 
 
 PASSPHRASE_HEADER = "x-passphrase"
@@ -145,16 +150,36 @@ async def restore(call: Call) -> Answer:
     except ValueError:
         raise ApiError(400, f"{PASSPHRASE_HEADER}: is not base64 of UTF-8") from None
     query = call.request.query
-    node = await call.node.restore(
-        call.request.body.as_file(),
-        phrase,
+    if (mode := query.text("mode")) not in ("", REHEARSE, TAKE_OVER):
+        raise ApiError(400, "mode: give rehearse or take-over")
+    if not 0 <= (after := query.number("after", 0)) < TAKEOVER_MAX:
+        raise ApiError(400, "after: is not the number of a take-over")
+    request = RestoreRequest(
         listen=query.text("listen"),
         advertise=query.text("advertise"),
+        rehearses=mode == REHEARSE,
+        takes_over=mode == TAKE_OVER,
+        force=query.flag("force"),
+        only_checks=query.flag("check"),
+        pauses_backups=query.flag("pause"),
+        after=after,
+        kept=tuple(filter(None, query.text("kept").split(","))) if query.has("kept") else None,
     )
-    return json_response(node)
+    done = await call.node.restore(call.request.body.as_file(), phrase, request)
+    return json_response({"Excluded": done.excluded} if request.only_checks else done.node)
+
+
+async def inspect_restore(call: Call) -> Answer:
+    state, rehearsal = call.view.state, None
+    assert state.cluster is not None
+    if (one := state.cluster.rehearsal) is not None:
+        made = {name for binding in state.bindings.values() for name in binding.volumes}
+        rehearsal = {"Volumes": sorted(made.union(one.volumes).difference(one.kept))}
+    return json_response({"Takeover": state.cluster.takeover, "Rehearsal": rehearsal})
 
 
 BACKUP_ROUTES = (
     Route("POST", "/swarmlet/backup", make_backup, Right.HOST),
     Route("POST", "/swarmlet/restore", restore, Right.HOST),
+    Route("GET", "/swarmlet/restore", inspect_restore, Right.MANAGE),
 )

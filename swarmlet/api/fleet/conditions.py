@@ -9,6 +9,7 @@ from swarmlet.api.monitoring.site import Condition, Severity
 from swarmlet.docker.times import timestamp
 from swarmlet.manager.view import View
 from swarmlet.model import Fleet, FleetSite, RolloutPhase, Table
+from swarmlet.model.fleet import TAKEN_OVER
 
 _NO_REPORT: Mapping[str, Any] = frozendict(
     Conditions=(), Version="", Nodes=0, ReadyNodes=0, ViewOnly=False, Stacks={}, Upgrade=None
@@ -44,18 +45,37 @@ def fleet_conditions(view: View, process: Mapping[str, Any]) -> Iterator[Conditi
     if fleet is None:
         return
     if fleet.site:
-        if error:  # only a note, since a site does not depend on its hub
+        if error == TAKEN_OVER:
+            summary, cause = (
+                "this site was replaced",
+                f"{error}; save its new data, and shut it down",
+            )
+            yield Condition("site-duplicate", "", Severity.CRITICAL, summary, cause, command)
+        elif process.get("OriginalRuns"):
+            yield _duplicate("", "this site")
+        elif error:  # only a note, since a site does not depend on its hub
             yield Condition("fleet-link", "", Severity.NOTE, "no link to the hub", error, command)
     elif error:
         summary = "the hub accepts no sites"
         yield Condition("fleet-hub", "", Severity.CRITICAL, summary, error, command)
     else:
         yield from filter(None, map(_condition_of, write_sites(view, process)))
+        links = sorted(process.get("Sites", {}).items())
+        yield from (
+            _duplicate(name, f"site {name}") for name, one in links if one.get("OriginalRuns")
+        )
     for name, rollout in sorted(view.state.rows(Table.ROLLOUT).items()):
         if rollout.phase is RolloutPhase.HALTED:
             summary = f"the rollout of {name} is halted"
             cause, command = rollout.message, f"swarmlet fleet rollout status {name}"
             yield Condition("rollout-halted", name, Severity.WARNING, summary, cause, command)
+
+
+def _duplicate(name: str, title: str) -> Condition:
+    summary = f"the original of {title} is running again"
+    cause = "the hub refuses it, since a restored copy has taken it over; shut the original down"
+    command = "swarmlet status  # on the original"
+    return Condition("site-duplicate", name, Severity.WARNING, summary, cause, command)
 
 
 def _condition_of(site: Mapping[str, Any]) -> Condition | None:

@@ -2,7 +2,7 @@
 
 POST /swarmlet/fleet/fetch?image=NAME@DIGEST      on a site: fetch what is missing of it
 GET /swarmlet/fleet/sites/{name}/blobs/{digest}   on the hub: from ?offset=, if it is in an image
-                                                  of a revision that this site is to run
+                                                  of a revision that this site is to run, or ran
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from swarmlet.images.errors import BlobNotFound, ImageNotFound
 from swarmlet.images.peers import complete_image, find_image
 from swarmlet.images.reference import Digest, parse_reference
 from swarmlet.images.transfer import BlobStream
-from swarmlet.manager.rollouts import by_stack, order_for
+from swarmlet.manager.rollouts import by_stack, order_for, selects
 from swarmlet.model import FleetRevision, Table
 
 #: With a limit on the bandwidth, a piece is sent about so often a second.
@@ -46,7 +46,15 @@ async def _revision_with(call: Call, name: str, blob: Digest) -> FleetRevision:
     for stack, revisions in by_stack(state).items():
         if not site or not (order := order_for(revisions, state.rows(Table.ROLLOUT)[stack], site)):
             continue
-        for image in order[0].images.values():
+        # A site that is restored from a backup needs the revision that it ran then.
+        earlier = [
+            one
+            for one in reversed(revisions)
+            if one.number < order[0].number and one.is_complete and selects(one.selector, site)
+        ]
+        for image in dict.fromkeys(
+            it for one in (order[0], *earlier) for it in one.images.values()
+        ):
             digest = Digest(image.partition("@")[2])
             if not store.is_complete(digest):  # another manager led when it was deployed
                 await store.ask_others(str(replace(parse_reference(image), tag=None)))

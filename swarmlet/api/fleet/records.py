@@ -2,14 +2,29 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from swarmlet.api.http.call import Call
 from swarmlet.http.exchange import ApiError
 from swarmlet.manager.errors import NotFound
 from swarmlet.model import Fleet, FleetSite, Table
+lazy from swarmlet.model.fleet import fingerprint
 
 
 def fleet_of(call: Call) -> Fleet | None:
     return call.view.state.find(Table.FLEET, "fleet")
+
+
+def credentials_of(fleet: Fleet) -> dict[str, Any]:
+    return {
+        "Addresses": fleet.addresses,
+        "Fingerprint": fingerprint(fleet.hub_certificate),
+        "Certificate": fleet.certificate,
+        "Key": fleet.key,
+        "Name": fleet.site,
+        "Listen": fleet.listen,
+        "ViewOnly": fleet.view_only,
+    }
 
 
 def the_hub(call: Call) -> Fleet:

@@ -17,20 +17,20 @@ from __future__ import annotations
 import base64
 import secrets
 from dataclasses import replace
-from typing import Any
 
 from swarmlet.api.fleet import (
     deployments,
     images,
     processclient,
     recoverykeys,
+    sitebackups,
     siteupgrade,
     tokens,
     tunnels,
     upgrades,
 )
 from swarmlet.api.fleet.conditions import write_site, write_sites
-from swarmlet.api.fleet.records import fleet_of, the_hub, the_site
+from swarmlet.api.fleet.records import credentials_of, fleet_of, the_hub, the_site
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import Right
@@ -65,12 +65,14 @@ async def inspect(call: Call) -> Answer:
 async def leave(call: Call) -> list[str]:
     if (fleet := fleet_of(call)) is None:
         raise ApiError(409, "this swarm is not in a fleet")
-    warnings = []
-    if fleet.site:
+    warnings, cluster = [], call.view.state.cluster
+    assert cluster is not None
+    if fleet.site and cluster.rehearsal is None:
+        request = {"Action": "leave", "Takeover": cluster.takeover}
         try:
-            await processclient.ask_hub(_credentials(fleet), {"Action": "leave"}, LEAVE_SECONDS)
+            await processclient.ask_hub(credentials_of(fleet), request, LEAVE_SECONDS)
         except ApiError as exc:
-            if exc.status != 403:  # the hub has removed it already
+            if exc.status != 403:  # the hub has removed it already, or a copy has taken it over
                 warnings.append(f"{exc}; run `swarmlet fleet rm {fleet.site}` there")
 
     def step(view: View, draft: Draft) -> None:
@@ -91,25 +93,23 @@ def _drop_orders(draft: Draft) -> None:
     siteupgrade.release_upgrade(draft)
 
 
-def _credentials(fleet: Fleet) -> dict[str, Any]:
-    return {
-        "Addresses": fleet.addresses,
-        "Fingerprint": rules.fingerprint(fleet.hub_certificate),
-        "Certificate": fleet.certificate,
-        "Key": fleet.key,
-        "Name": fleet.site,
-        "Listen": fleet.listen,
-        "ViewOnly": fleet.view_only,
-    }
-
-
 async def credentials(call: Call) -> Answer:
     """From this manager's own copy, since a site also reports that it has no leader."""
     if (view := call.node.own_view) is None or not view.state.rows(Table.FLEET):
         raise Unavailable("this manager knows of no fleet")
     sites = view.state.rows(Table.FLEET_SITE).values()
     names = {rules.fingerprint(site.certificate): site.id for site in sites}
-    return json_response(_credentials(view.state.rows(Table.FLEET)["fleet"]) | {"Sites": names})
+    cluster = view.state.cluster
+    assert cluster is not None
+    return json_response(
+        {
+            **credentials_of(view.state.rows(Table.FLEET)["fleet"]),
+            "Takeover": cluster.takeover,
+            "Rehearsal": cluster.rehearsal is not None,
+            "Sites": names,
+            "Takeovers": {site.id: site.takeover for site in sites if site.takeover},
+        }
+    )
 
 
 # On the hub.
@@ -231,6 +231,7 @@ ROUTES = (
     Route("POST", f"{_PATH}/sites/{{name}}/variables", Once(set_variables, 204), Right.MANAGE),
     *tokens.ROUTES,
     *recoverykeys.ROUTES,
+    *sitebackups.ROUTES,
     *tunnels.ROUTES,
     *deployments.ROUTES,
     *images.ROUTES,

@@ -13,6 +13,7 @@ from swarmlet.api.convert.node import node_faults, node_name, node_state, write_
 from swarmlet.api.convert.quorum import quorum_risk, spare_managers
 from swarmlet.api.monitoring.data import data_conditions
 from swarmlet.api.monitoring.ingress import ingress_notes
+from swarmlet.api.monitoring.restores import restore_conditions
 from swarmlet.api.monitoring.site import Condition, Severity, Site, duration
 from swarmlet.api.monitoring.stacks import stack_conditions
 from swarmlet.api.monitoring.volumes import volume_conditions
@@ -40,6 +41,7 @@ KINDS = """
     site-unwell stack-deploying stack-drift stack-follow stack-followed stack-unfinished upgrade
     upgrade-halted volume-damaged volume-degraded volume-displaced volume-full volume-growth
     volume-leftover volume-replaced volume-split volume-unavailable
+    rehearsal restore-unfinished site-duplicate
 """.split()  # noqa: SIM905 (a list would take a line for each)
 _NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.
@@ -78,6 +80,7 @@ def assess(site: Site) -> list[Condition]:
         found += _certificates(view)
         found += ingress_notes(view)
         found += () if site.is_masked else _backups(site, view)
+        found += restore_conditions(view)
         found += _networks(view)
         found += _upgrade(view)
         found += fleet_conditions(view, site.fleet) if site.fleet else ()
