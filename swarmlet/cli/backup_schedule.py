@@ -1,35 +1,38 @@
-"""`swarmlet backup schedule` and its companions: backups in a repository of restic's."""
+"""`swarmlet backup schedule` and its companions: when backups are made, and of what."""
 
 from __future__ import annotations
 
+import posixpath
 import time
 
-from swarmlet.cli.app import App, Failure, emit
-from swarmlet.cli.backup_repository import id_option, opened, repository_options
-from swarmlet.cli.backup_site import restore_site as restore_site
-from swarmlet.cli.common import document_format_option, format_option, quiet_option
+from swarmlet.cli.app import App, Failure, Misuse, complain, emit
+from swarmlet.cli.backup_repository import KEEP, KEEP_HELP, opened, parse_keep, repository_options
+from swarmlet.cli.common import document_format_option
 from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
-from swarmlet.cli.output import ago, date_of, facts, parse_time, show, show_documents
+from swarmlet.cli.output import (
+    ago,
+    date_of,
+    facts,
+    human_size,
+    parse_time,
+    render_table,
+    show_documents,
+)
+from swarmlet.client.sync import Refused
 from swarmlet.docker.times import duration
+from swarmlet.docker.units import parse_size
 from swarmlet.util.numerals import parse_duration
-lazy from swarmlet.addons.backups import catalog, contents
+lazy from swarmlet.addons.backups import catalog
+lazy from swarmlet.addons.backups.sources import Source, survey
 lazy from swarmlet.model import backups
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import IO, Any
+    from collections.abc import Iterable, Sequence
+    from typing import Any
 
 PATH = "/swarmlet/backup/schedule"
-KEEP = "last=24,daily=7,weekly=4"
-COLUMNS = (("ID", "ID"), ("CREATED", "CreatedAt"), ("OUTCOME", "Outcome"), ("SWARM", "Swarm"))
-
-
-def _parse_keep(text: str) -> dict[str, int]:
-    rules = (word.rpartition("=") for word in text.split(","))
-    try:
-        return {rule.strip() or "last": int(count) for rule, _, count in rules}
-    except ValueError:
-        raise ValueError(f"{text!r} is neither a number nor a list such as {KEEP}") from None
+SOURCES = tuple((key.upper(), key) for key in ("Name", "Node", "Services", "Size", "Backup"))
 
 
 @command()
@@ -42,34 +45,64 @@ def _parse_keep(text: str) -> dict[str, int]:
 )
 @option(
     "--keep",
-    type=Parsed(_parse_keep, "rules"),
+    type=Parsed(parse_keep, "rules"),
     default=KEEP,
-    help=f"Backups to keep, by last, hourly, daily, weekly, monthly, yearly (default: {KEEP}).",
+    help=f"{KEEP_HELP}; or all (default: {KEEP}).",
+)
+@option(
+    "--exclude",
+    multiple=True,
+    metavar="VOLUME|DIRECTORY",
+    help="Leave this volume or directory out.",
+)
+@option(
+    "--read-limit",
+    type=Parsed(parse_size, "size"),
+    help="Read at most so much back from the repository in a day, on average, to check it.",
+)
+@option(
+    "--share-with-hub",
+    is_flag=True,
+    help="Have the fleet's hub keep all that opens the repository.",
 )
 @option("--allow-root-disk", is_flag=True, help="Allow a new directory on the root file system.")
+@option("--dry-run", is_flag=True, help="Only list what would be saved.")
 @pass_app
 def schedule(
     app: App,
-    repository: str,
-    password_file: IO[bytes],
-    env_file: IO[bytes] | None,
     every: int,
     keep: dict[str, int],
+    exclude: tuple[str, ...],
+    read_limit: int | None,
+    share_with_hub: bool,
     allow_root_disk: bool,
+    dry_run: bool,
+    **access: Any,
 ) -> None:
-    """Back up the swarm and the volumes of all nodes regularly, with restic. Run it on a manager.
+    """Regularly back up the swarm and all that services write, with restic. Run it on a manager.
 
-    This replaces the present schedule, and creates the repository if there is none.
+    This creates the repository if there is none. It replaces the present schedule, but keeps what
+    that includes and excludes.
 
     swarmlet backup schedule --to /mnt/usb/site --every 1h --keep daily=7 --password-file password
     """
+    repository = access["repository"]
     if backups.is_directory(repository):  # it would be created here, and used there
         app.require_local("a schedule to a directory", "run this on the manager that has it")
-    with opened(repository, password_file, env_file) as restic:
+        if share_with_hub:
+            raise Misuse("--share-with-hub is for a remote repository, which outlives the site")
+    with opened(**access) as restic:
         backups.check_timing(every / 1e9, keep)
         swarm = app.client.get("/info")["Swarm"]
         if not swarm["ControlAvailable"]:
             raise Failure("this node is not a swarm manager; run this on a manager")
+        sources, present = _sources(app, repository, measures=True), _present_choice(app)
+        exclude = _known(exclude, sources, present)
+        choice = (present or backups.Choice(saves_devices=True)).changed((), exclude)
+        include = [] if present else _undecided(sources, choice)
+        _show_sources(sources, choice.changed(include, ()))
+        if dry_run:
+            return
         body = {
             "Repository": repository,
             "RepositoryID": restic.open_or_create(on_root_disk=allow_root_disk),
@@ -79,9 +112,121 @@ def schedule(
             "Keep": keep,
             "Node": swarm["NodeID"],
         }
-    app.client.call("PUT", PATH, body)
+        others = catalog.other_swarms(restic.snapshots(), app.client.get("/swarm")["ID"])
+    more = {"Include": include, "Exclude": exclude, "ReadLimit": read_limit}
+    app.client.call("PUT", PATH, body | {key: it for key, it in more.items() if it or it == 0})
+    if share_with_hub:
+        app.client.post("/swarmlet/fleet/backup-access")
     emit("The first backup starts now; see `swarmlet backup status`.")
     emit("Keep the password outside the swarm too: nothing can be restored without it.")
+    if others:
+        complain(f"swarmlet: the repository is shared with {_other_swarms(len(others))}")
+
+
+def _inspect(app: App) -> dict[str, Any]:
+    """A leader of the first release, as during an upgrade, answers with fewer fields."""
+    lists = dict.fromkeys(("Included", "Excluded", "Undecided", "Live", "Damaged"), ())
+    others = dict.fromkeys(("VerifiedAt", "Paused", "SavesDevices", "OtherSwarms", "FullReading"))
+    return {**lists, **others, **app.client.get(PATH)}
+
+
+def _other_swarms(count: int) -> str:
+    return f"{count} other swarm{'s' * (count > 1)}; each can read the others' backups and secrets"
+
+
+def _sources(app: App, repository: str, *, measures: bool = False) -> list[Source]:
+    without = [repository] if backups.is_directory(repository) else []
+    found = survey(app.client, without, measures=measures)
+    for warning in found.warnings:
+        complain(f"swarmlet: {warning}")
+    return found.sources
+
+
+def _choice_in(found: dict[str, Any]) -> backups.Choice:
+    return backups.Choice(tuple(found["Included"]), tuple(found["Excluded"]), found["SavesDevices"])
+
+
+def _present_choice(app: App) -> backups.Choice | None:
+    try:
+        return _choice_in(_inspect(app))
+    except Refused as exc:
+        if exc.status == 404:
+            return None
+        raise
+
+
+def _undecided(sources: Iterable[Source], choice: backups.Choice) -> list[str]:
+    return sorted(
+        {one.volume.name for one in sources if one.is_saved(choice) is None and not one.fault}
+    )
+
+
+def _known(
+    names: Iterable[str], sources: Sequence[Source], choice: backups.Choice | None
+) -> tuple[str, ...]:
+    """Refuse a name that is mistyped. A directory may lie in a mounted one, or around it."""
+    known = [one.volume.name for one in sources]
+    known += filter(None, (backups.bound_directory(one.volume.options) for one in sources))
+    known += (*choice.included, *choice.excluded) if choice else ()
+    names = tuple(map(posixpath.normpath, names))
+    for name in names:
+        if not any(
+            f"{a}/".startswith(f"{b}/") for it in known for a, b in ((name, it), (it, name))
+        ):
+            raise Misuse(f"{name} is no volume, and no directory that a service writes to")
+    return names
+
+
+def _show_sources(sources: Sequence[Source], choice: backups.Choice) -> None:
+    words = {True: "saved", False: "excluded", None: "not saved: include or exclude it"}
+    rows = [
+        {
+            "Name": one.volume.name,
+            "Node": one.volume.hostname,
+            "Services": ", ".join(one.services),
+            "Size": "" if one.size is None else human_size(one.size),
+            "Backup": one.fault
+            or (words[one.is_saved(choice)] if one.has_files else "not saved: no local data"),
+        }
+        for one in sources
+    ]
+    if rows:
+        emit("\n".join(render_table(rows, SOURCES)))
+
+
+def _decide(app: App, key: str, names: Sequence[str], is_all: bool) -> None:
+    found = _inspect(app)
+    sources = _sources(app, found["Repository"], measures=not (names or is_all))
+    choice = _choice_in(found)
+    chosen = [*_known(names, sources, choice), *(_undecided(sources, choice) if is_all else ())]
+    chosen += found["Undecided"] if is_all else ()
+    if chosen:
+        app.client.post(f"{PATH}/update", {key: chosen})
+    _show_sources(sources, _choice_in(_inspect(app)))
+
+
+@command()
+@option("-a", "--all", "is_all", is_flag=True, help="All that is neither included nor excluded.")
+@argument("names", metavar="VOLUME|DIRECTORY", nargs=-1)
+@pass_app
+def include(app: App, names: tuple[str, ...], is_all: bool) -> None:
+    """Save these from the next scheduled backup on. Without names it lists what is saved.
+
+    swarmlet backup include /srv/photos
+    """
+    _decide(app, "Include", names, is_all)
+
+
+@command()
+@option("-a", "--all", "is_all", is_flag=True, help="All that is neither included nor excluded.")
+@argument("names", metavar="VOLUME|DIRECTORY", nargs=-1)
+@pass_app
+def exclude(app: App, names: tuple[str, ...], is_all: bool) -> None:
+    """Leave these out of scheduled backups, on all nodes. Without names it lists what is saved.
+
+    swarmlet backup exclude cache /srv/photos/thumbnails
+    """
+    _decide(app, "Exclude", names, is_all)
 
 
 @command()
@@ -103,7 +248,7 @@ def status(app: App, format_: str) -> None:
 
     swarmlet backup status
     """
-    found, now = app.client.get(PATH), time.time()
+    found, now = _inspect(app), time.time()
     last, due = found["Last"], parse_time(found["NextAt"])
 
     def since(text: str | None) -> str:
@@ -113,19 +258,40 @@ def status(app: App, format_: str) -> None:
         show_documents([found], format_)
     else:
         outcome = f", {last['Outcome']} ({last['ID']})" if last else ""
+        paused = "when the restore is finished, or with `swarmlet backup now`"
         rows = (
             ("Repository", found["Repository"]),
             ("Every", duration(found["Every"] / 1e9)),
-            ("Keep", ",".join(f"{rule}={count}" for rule, count in found["Keep"].items())),
+            ("Keep", ",".join(f"{rule}={count}" for rule, count in found["Keep"].items()) or "all"),
             ("Manager", found["Node"]),
             ("Last run", since(last and last["StartedAt"]) + outcome),
             ("Last complete", since(found["CompleteAt"])),
-            ("Next run", date_of(due) if due > now else "now"),
+            ("Last verified", since(found["VerifiedAt"])),
+            ("Next run", paused if found["Paused"] else date_of(due) if due > now else "now"),
+            ("Read back", _reading(found)),
+            ("Directories", ", ".join(one for one in found["Included"] if one.startswith("/"))),
+            ("Excluded", ", ".join(found["Excluded"])),
+            ("Undecided", ", ".join(found["Undecided"])),
+            ("Read live", ", ".join(found["Live"])),
+            ("Damaged", ", ".join(found["Damaged"])),
+            ("Shared with", _other_swarms(found["OtherSwarms"]) if found["OtherSwarms"] else ""),
         )
-        emit("\n".join(facts(rows)))
+        emit("\n".join(facts(row for row in rows if row[1])))
     _check(found, last)
+    if last and last["ID"] in found["Damaged"]:
+        raise Failure(f"backup {last['ID']} is damaged; make another with `swarmlet backup now`")
+    if found["Undecided"]:
+        raise Failure(backups.undecided_text(found["Undecided"]))
     if now - due > found["Every"] / 1e9:
         raise Failure(f"the next backup is overdue; see the daemon's log on {found['Node']}")
+
+
+def _reading(found: dict[str, Any]) -> str:
+    if found["FullReading"] is None:
+        return "never"
+    size = f" ({human_size(found['Size'])})" if found["Size"] else ""
+    limit = f", at most {human_size(found['ReadLimit'])} a day" if found["ReadLimit"] else ""
+    return f"all data{size} within {duration(found['FullReading'] / 1e9)}{limit}"
 
 
 def _check(found: dict[str, Any], last: dict[str, Any] | None) -> None:
@@ -145,71 +311,10 @@ def now(app: App) -> None:
 
     swarmlet backup now
     """
-    _check(app.client.get(PATH), None)
+    _check(_inspect(app), None)
     request = app.client.post(f"{PATH}/run")["Request"]
-    while not (last := (found := app.client.get(PATH))["Last"]) or last["Request"] < request:
+    while not (last := (found := _inspect(app))["Last"]) or last["Request"] < request:
         _check(found, None)
         time.sleep(0.5)  # noqa: TID251 (the command line)
     _check(found, last)
     emit(last["ID"])
-
-
-@command()
-@repository_options("--from")
-@format_option
-@quiet_option
-def ls(
-    repository: str, password_file: IO[bytes], env_file: IO[bytes] | None, format_: str, quiet: bool
-) -> None:
-    """List the backups in a repository, the oldest first.
-
-    swarmlet backup ls --from /mnt/usb/site --password-file password
-    """
-    with opened(repository, password_file, env_file) as restic:
-        restic.identify()
-        found = catalog.manifests(restic.snapshots())
-    rows = [
-        {
-            "ID": one.value("run"),
-            "CreatedAt": date_of(one.at),
-            "Outcome": one.value("outcome"),
-            "Swarm": one.value("cluster"),
-        }
-        for one in found
-    ]
-    show(rows, COLUMNS, format_, quiet=quiet, key="ID")
-
-
-@command()
-@repository_options("--from")
-@id_option
-@option("--of-node", metavar="NODE", help="Node that had the volume, if several had that name.")
-@option("--as", "new_name", metavar="NAME", help="Restore it under another name.")
-@argument("name", metavar="VOLUME")
-@pass_app
-def restore_volume(
-    app: App,
-    name: str,
-    repository: str,
-    password_file: IO[bytes],
-    env_file: IO[bytes] | None,
-    run: str | None,
-    of_node: str | None,
-    new_name: str | None,
-) -> None:
-    """Restore a volume from a repository to this host. It must be new or empty here.
-
-    On a manager, a replicated volume is restored as one, also in the place of one that is lost.
-
-    swarmlet backup restore-volume data --from /mnt/usb/site --password-file password
-    """
-    with opened(repository, password_file, env_file) as restic:
-        manifest = contents.find_backup(restic, run)
-        saved = [one for one in manifest.volumes if one.name == name and one.snapshot]
-        found = [one for one in saved if of_node in (None, one.node, one.hostname)]
-        if len(found) != 1:
-            nodes = ", ".join(one.hostname for one in saved)
-            hint = f"it of {nodes}: choose with --of-node" if saved else "no files of it"
-            raise Failure(f"volume {name}: backup {manifest.run} has {hint}")
-        contents.restore_volume(app.client, restic, found[0], new_name or name)
-    emit(f"Restored volume {new_name or name} from backup {found[0].run}.")

@@ -21,7 +21,7 @@ lazy from swarmlet.model.restores import REHEARSE
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from typing import IO
+    from typing import IO, Any
 
 
 @contextmanager
@@ -40,7 +40,7 @@ def _shared(file: IO[bytes]) -> Iterator[Restic]:
 
 
 @command()
-@repository_options("--from")
+@repository_options("--from", is_required=False)
 @option(
     "--access-file",
     type=File("rb"),
@@ -65,9 +65,6 @@ def _shared(file: IO[bytes]) -> Iterator[Restic]:
 @pass_app
 def restore_site(
     app: App,
-    repository: str,
-    password_file: IO[bytes],
-    env_file: IO[bytes] | None,
     access_file: IO[bytes] | None,
     run: str | None,
     rehearse: bool,
@@ -77,6 +74,7 @@ def restore_site(
     timeout: int,
     advertise_addr: str,
     listen_addr: str,
+    **access: Any,
 ) -> None:
     """Restore the data and the swarm from a repository, on a host that is in no swarm.
 
@@ -85,10 +83,10 @@ def restore_site(
 
     swarmlet backup restore-site --from /mnt/usb/site --password-file password --rehearse
     """
-    if bool(access_file) == bool(repository):
+    if bool(access_file) == bool(access["repository"]):
         raise Misuse("give either --from with --password-file, or --access-file")
     query = {"advertise": advertise_addr or None, "listen": listen_addr or None, "force": force}
-    with _shared(access_file) if access_file else opened(repository, password_file, env_file) as it:
+    with _shared(access_file) if access_file else opened(**access) as it:
         manifest = contents.find_backup(it, run)
 
         def checked(mode: str) -> restoring.SiteRestore:

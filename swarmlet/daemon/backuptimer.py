@@ -5,7 +5,6 @@ Each run is a process of its own (addons/backups), so nothing in it can end or b
 
 from __future__ import annotations
 
-import json
 import logging
 import time
 from collections.abc import Callable
@@ -16,7 +15,9 @@ from pathlib import Path
 import trio
 
 from swarmlet.cluster.store import Store
+from swarmlet.manager import levels
 from swarmlet.model import BackupSchedule, NodeId, Table, backups
+from swarmlet.util.codec import pack
 from swarmlet.util.modules import ModuleFailed, run_module
 from swarmlet.util.waiting import Stopped, run_until
 
@@ -55,7 +56,9 @@ class BackupTimer:
     def _own_schedule(self) -> BackupSchedule | None:
         state = self._store.state
         found: BackupSchedule | None = state.find(Table.BACKUP_SCHEDULE, backups.SCHEDULE_ID)
-        if found is None or backups.runner_of(found, state.nodes, self._leader()) != self._own:
+        if found is None or found.is_paused:
+            return None
+        if backups.runner_of(found, state.nodes, self._leader()) != self._own:
             return None
         return found
 
@@ -64,17 +67,12 @@ class BackupTimer:
             await self._store.wait_beyond(self._store.state.index)
 
     async def _back_up(self, schedule: BackupSchedule) -> None:
-        order = {
-            "Host": str(self._socket),
-            "Repository": schedule.repository,
-            "RepositoryID": schedule.repository_id,
-            "Password": schedule.password,
-            "Variables": dict(schedule.variables),
-            "Keep": dict(schedule.keep),
-            "Request": schedule.request,
-        }
+        is_upgraded = levels.has(self._store.state, levels.RELEASE_1_1)
+        order = backups.BackupOrder(
+            socket=str(self._socket), schedule=schedule, is_upgraded=is_upgraded
+        )
         try:
-            done = await run_module("swarmlet.addons.backups", stdin=json.dumps(order).encode())
+            done = await run_module("swarmlet.addons.backups", stdin=pack(order))
         except ModuleFailed as exc:
             logger.warning("scheduled backup not started reason=%s", exc)
             return
@@ -84,5 +82,5 @@ class BackupTimer:
 
 
 def _terms(schedule: BackupSchedule) -> tuple[object, ...]:
-    """A run is stopped if these change: it would remove backups by a rule that no longer holds."""
-    return schedule.repository, schedule.repository_id, schedule.keep
+    """A run is stopped if these change: it would remove or upload what it no longer should."""
+    return schedule.repository, schedule.repository_id, schedule.keep, schedule.excluded

@@ -2,26 +2,48 @@
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from posixpath import normpath
 lazy import hashlib
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.model.objects import BackupSchedule, Node, NodeId, NodeState
+from swarmlet.model.objects import BackupSchedule, Binding, Node, NodeId, NodeState, Service
 from swarmlet.model.specs import Role
+from swarmlet.util.records import dataclass
 
 #: A swarm has one schedule, with this id.
 SCHEDULE_ID = "default"
+#: The id of what is left of a schedule that was removed: when it saved what, and no secret.
+FORMER_ID = "former"
 EVERY_MIN, EVERY_MAX = 60.0, 366 * 86_400.0
 #: Seconds after which a run that failed is repeated, unless the next one is due earlier.
 RETRY_SECONDS = 600.0
 #: The rules of `restic forget --keep-RULE`.
 KEEP_RULES = ("last", "hourly", "daily", "weekly", "monthly", "yearly")
 COMPLETE, PARTIAL, FAILED = "complete", "partial", "failed"
+#: Restic divides a repository's packs into at most so many shares.
+SHARES_MAX = 256
+#: All shares are read within the first; they are not read faster than within the second.
+READ_SECONDS_MAX, READ_SECONDS_MIN = 28 * 86_400.0, 7 * 86_400.0
+#: A share need not be smaller than this: of a directory, and of a server.
+LOCAL_SHARE_BYTES, REMOTE_SHARE_BYTES = 64 << 20, 1 << 20
+
+#: Variables that restic does not get as such (addons/backups/restic.py). Being part of the
+#: schedule, they are on every manager.
+CA, SSH_KEY, KNOWN_HOSTS, OPTIONS = SETTINGS = (
+    *("SWARMLET_CACERT", "SWARMLET_SSH_KEY", "SWARMLET_SSH_KNOWN_HOSTS", "SWARMLET_OPTIONS"),
+)
+PROXIES = ("HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY")
 
 _REMOTE = re.compile(r"(s3|sftp|rest|b2|azure|gs|swift|rclone):[^\0\n]+")
 #: Credentials and proxies. Other variables could redirect restic, or make it run a program.
 _VARIABLE = re.compile(r"(AWS|B2|AZURE|GOOGLE|OS|ST|RESTIC_REST)_[A-Z0-9_]+|(HTTPS?|NO)_PROXY")
+_RCLONE = re.compile(r"RCLONE_CONFIG_[A-Z0-9]+_[A-Z0-9_]+(?<!_SSH)(?<!_COMMAND)")
+_OPTION = re.compile(
+    r"(?!sftp\.(command|args)=|rclone\.(program|args)=)[a-z0-9]+\.[a-z-]+=[\w.:-]+"
+)
 _URL_PASSWORD = re.compile(r"(://[^/:@\s]*:)\S*@")
 
 
@@ -40,18 +62,146 @@ def check_access(repository: str, password: str, variables: Mapping[str, str]) -
         raise SpecError("repository", "give an absolute path, or an address such as s3:… or sftp:…")
     if not password or "\0" in password:
         raise SpecError("password", "is empty, or is not text")
-    if not all(_VARIABLE.fullmatch(name) and "\0" not in it for name, it in variables.items()):
+    known = (_VARIABLE.fullmatch(name) or is_new_variable(name) for name in variables)
+    if not all(known) or any("\0" in it for it in variables.values()):
         reason = "only credentials of restic's storage, such as AWS_ACCESS_KEY_ID, may be set"
         raise SpecError("variables", reason)
+    if not all(map(_OPTION.fullmatch, variables.get(OPTIONS, "").split())):
+        raise SpecError("option", "give one such as s3.bucket-lookup=dns, which names no program")
+    if SSH_KEY in variables and not (repository.startswith("sftp:") and KNOWN_HOSTS in variables):
+        raise SpecError("SSH key", "is for an sftp: repository, and needs the server's host key")
+
+
+def is_new_variable(name: str) -> bool:
+    """Whether it is allowed, but was not in the first release."""
+    return name in SETTINGS or bool(_RCLONE.fullmatch(name))
 
 
 def check_timing(every: float, keep: Mapping[str, int]) -> None:
     """Raises SpecError."""
     if not EVERY_MIN <= every <= EVERY_MAX:
         raise SpecError("every", "must be between one minute and one year")
-    if not keep or not all(rule in KEEP_RULES and 0 < n < 10**6 for rule, n in keep.items()):
+    check_keep(keep)
+
+
+def check_keep(keep: Mapping[str, int]) -> None:
+    """Without rules all backups are kept. Raises SpecError."""
+    if not all(rule in KEEP_RULES and 0 < n < 10**6 for rule, n in keep.items()):
         reason = f"give a number above 0 for some of {', '.join(KEEP_RULES)}, as in daily=7"
         raise SpecError("keep", reason)
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """What a schedule saves. Directories are named by their paths."""
+
+    included: tuple[str, ...] = ()
+    excluded: tuple[str, ...] = ()
+    saves_devices: bool = False
+
+    @classmethod
+    def of(cls, schedule: BackupSchedule) -> Choice:
+        return cls(schedule.included, schedule.excluded, schedule.saves_devices)
+
+    def saves(self, name: str, *, is_device: bool = True) -> bool | None:
+        """None if nobody has decided. A directory goes with the nearest one that is named."""
+        named = (
+            one for one in (*self.included, *self.excluded) if f"{name}/".startswith(f"{one}/")
+        )
+        if nearest := max(named, key=len, default=""):
+            return nearest not in self.excluded
+        return None if name.startswith("/") or (is_device and not self.saves_devices) else True
+
+    def changed(self, include: Iterable[str], exclude: Iterable[str]) -> Choice:
+        include, exclude = set(include), set(exclude)
+        included = {*self.included, *include} - exclude
+        excluded = {*self.excluded} - include | exclude
+        return Choice(tuple(sorted(included)), tuple(sorted(excluded)), self.saves_devices)
+
+
+def undecided(
+    schedule: BackupSchedule, bindings: Iterable[Binding], services: Iterable[Service]
+) -> list[str]:
+    """What is neither included nor excluded. Bindings tell of it before the next run finds it."""
+    since, names = schedule.last.started_at if schedule.last else 0.0, {*schedule.undecided}
+    if new := [one for one in bindings if one.directories and one.updated_at > since]:
+        existing = {one.spec.name for one in services}
+        names |= {
+            normpath(path) for one in new if one.service in existing for path in one.directories
+        }
+    choice = Choice.of(schedule)
+    return sorted(name for name in names if choice.saves(name) is None)
+
+
+def undecided_text(names: Sequence[str]) -> str:
+    more = f" and {len(names) - 5} more" if len(names) > 5 else ""
+    return (
+        f"the schedule leaves out {', '.join(names[:5])}{more}; decide with `swarmlet backup "
+        "include` or `swarmlet backup exclude`"
+    )
+
+
+def reading_plan(schedule: BackupSchedule) -> tuple[int, float]:
+    """Return into how many shares the repository is divided, and the least time between two.
+
+    The number is a power of two, so that it seldom changes in the middle of a round.
+    """
+    least = LOCAL_SHARE_BYTES if is_directory(schedule.repository) else REMOTE_SHARE_BYTES
+    size, limit, shares = schedule.size, schedule.read_limit, 1
+    if limit == 0:
+        return 1, math.inf
+
+    def limited() -> float:
+        return size / shares / limit * 86_400 if limit else 0.0
+
+    while shares < SHARES_MAX:
+        has_time = 2 * shares * schedule.every <= READ_SECONDS_MAX
+        if not ((has_time and size / shares > least) or limited() > schedule.every):
+            break
+        shares *= 2
+    return shares, max(limited(), READ_SECONDS_MIN / SHARES_MAX if shares == SHARES_MAX else 0.0)
+
+
+def is_reading_due(schedule: BackupSchedule, now: float) -> bool:
+    _, pause = reading_plan(schedule)
+    return pause < math.inf and not 0 <= now - schedule.read_at < pause
+
+
+def full_reading_seconds(schedule: BackupSchedule) -> float | None:
+    """How long it takes until all of the repository has been read back. None if it never is."""
+    shares, pause = reading_plan(schedule)
+    if pause == math.inf:
+        return None
+    return shares * max(math.ceil(pause / schedule.every), 1) * schedule.every
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupRequest:
+    """What a user asks of a repository (addons/backups/requests.py)."""
+
+    action: str  # one of ACTIONS
+    run: str = ""  # the backup; the newest if it is empty
+    name: str = ""  # of a volume, or the path of a directory
+    path: str = ""  # in that
+    of_node: str = ""
+    new_name: str = ""
+    node: str = ""  # to restore to
+    asked_node: str = ""  # which the user has called, if another one answers
+    runs: tuple[str, ...] = ()  # to remove, besides those that *keep* does not keep
+    keep: Mapping[str, int] = frozendict()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupOrder:
+    """What a manager hands to the process of addons/backups."""
+
+    socket: str
+    schedule: BackupSchedule
+    request: BackupRequest | None = None  # None asks for a scheduled run
+    is_upgraded: bool = False  # the swarm has the level after that of the first release
+
+
+ACTIONS = ("list", "files", "verify", "restore", "remove")
 
 
 def bound_directory(options: Mapping[str, str]) -> str:

@@ -685,6 +685,8 @@ class BackupSchedule:
     #: While *request* is this, a restore is unfinished, and a backup would lack data.
     paused_request: int | None = None
     shares_with_hub: bool = False  # the fleet's hub keeps all that opens the repository
+    live: tuple[str, ...] = ()  # what the last run read without a consistent copy
+    other_swarms: int = 0  # that have backups in the repository
 
     @property
     def is_paused(self) -> bool:

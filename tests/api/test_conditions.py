@@ -41,6 +41,7 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
+from swarmlet.model.backups import undecided_text
 from swarmlet.model.objects import HostCertificate, Roots
 from swarmlet.model.replicatedvolumes import CopyReport, FileSystemReport, StorageReport
 from tests.manager.test_hostconflicts import published
@@ -376,6 +377,11 @@ def test_backups_that_fail_or_are_not_made() -> None:
     failed = BackupResult(started_at=world.now, outcome="failed", message="no space")
     world.write(replace(schedule, last=failed))
     assert only(world, "backup-failed", WARNING).cause == "no space"
+    partial = replace(failed, outcome="partial", message=undecided_text(["/srv/a"]))
+    world.write(replace(schedule, last=partial, undecided=("/srv/a",), damaged=("b1",)))
+    assert found(world) == {"backup-undecided": WARNING, "backup-damaged": WARNING}
+    world.write(replace(schedule, last=partial, undecided=("/srv/a",), excluded=("/srv",)))
+    assert found(world) == {}
     world.lose("n2")
     assert "backup-overdue" in found(world)
 

@@ -1,4 +1,7 @@
-"""One scheduled run. The daemon writes the order, which has the secrets, to the standard input."""
+"""One scheduled run, or one request of a user's.
+
+The daemon writes the order, which has the secrets, to the standard input.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +13,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from swarmlet.addons.backups.requests import Repository
 from swarmlet.addons.backups.restic import BackupError, Restic
 from swarmlet.addons.backups.saving import Run
 from swarmlet.client.sync import Client, ClientError
-from swarmlet.model.backups import COMPLETE, FAILED
+from swarmlet.model.backups import COMPLETE, FAILED, BackupOrder, BackupRequest
+from swarmlet.util.codec import unpack_untrusted
 
 #: A run that hangs must not hold up the later ones for ever.
 RUN_SECONDS_MAX = 24 * 3600
@@ -40,19 +45,31 @@ def _report(client: Client, result: dict[str, Any]) -> bool:
     return False
 
 
+def _answer(
+    client: Client, restic: Restic, order: BackupOrder, request: BackupRequest
+) -> dict[str, Any]:
+    try:
+        return Repository(lambda: client, restic, order.schedule).answer(request)
+    except (BackupError, ClientError, OSError) as exc:
+        return {"Error": restic.without_secrets(str(exc))}
+
+
 def main() -> int:
     # Restic needs much memory. If that runs out, it must end before the daemon or a container does.
     with suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000")
-    order = json.load(sys.stdin)
-    client = Client(order["Host"])
-    restic = Restic(order["Repository"], order["Password"], order["Variables"])
-    run = Run(client, restic, time.time())
+    order = unpack_untrusted(BackupOrder, sys.stdin.buffer.read())
+    client, schedule = Client(order.socket), order.schedule
+    restic = Restic(schedule.repository, schedule.password, schedule.variables)
     signal.signal(signal.SIGINT, lambda *_: sys.exit(130))
+    if order.request is not None:
+        json.dump(_answer(client, restic, order, order.request), sys.stdout)
+        return 0
+    run = Run(client, restic, schedule, time.time(), is_upgraded=order.is_upgraded)
     signal.signal(signal.SIGALRM, _give_up)
     signal.alarm(RUN_SECONDS_MAX)
     try:
-        outcome, message = run.make(order["RepositoryID"], order["Keep"])
+        outcome, message = run.make()
     except (BackupError, ClientError, OSError, _TooLong) as exc:
         outcome, message = FAILED, str(exc)
     except Exception as exc:  # the operator must see that there is no backup
@@ -61,8 +78,13 @@ def main() -> int:
     message = restic.without_secrets(message)
     sys.stdout.write(f"{run.id} {outcome} {message}\n")
     result = {"ID": run.id, "StartedAt": run.started_at, "Outcome": outcome, "Message": message}
-    result |= run.saved_volumes()
-    is_stored = _report(client, result | {key: order[key] for key in ("Request", "RepositoryID")})
+    # A leader of the first release refuses a result with more.
+    result |= {
+        key: it for key, it in run.findings.items() if order.is_upgraded or key in ("Saved", "Kept")
+    }
+    is_stored = _report(
+        client, result | {"Request": schedule.request, "RepositoryID": schedule.repository_id}
+    )
     return 0 if is_stored and outcome == COMPLETE and not message else 1
 
 

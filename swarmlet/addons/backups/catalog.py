@@ -1,7 +1,8 @@
 """What a repository holds, what may be removed from it, and what a restore takes. Pure.
 
 Every snapshot has the tags `swarmlet`, `cluster=ID` and `run=ID`. A manifest also has `manifest`,
-`outcome=complete` or `outcome=partial`, and `uses=RUN` for each older run that it takes volumes of.
+`outcome=complete` or `outcome=partial`, and `part=ID` for each snapshot of an older run that it
+needs. The first release wrote `uses=RUN` for those, which keeps all snapshots of that run.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, field
 from datetime import datetime
 from typing import Any
@@ -18,7 +19,7 @@ from swarmlet.util.records import dataclass
 
 TAG = "swarmlet"
 FORMAT = 2
-_SINCE_2 = frozenset({"directories", "is_live"})
+_SINCE_2 = frozenset({"directories", "is_live", "index", "patch", "is_busy"})
 MANIFEST_FILE, STATE_FILE = "manifest.json", "swarm.backup"
 #: Snapshots without a manifest may be of a run that is still going on, for this many seconds.
 UNFINISHED_SECONDS = 2 * 86_400
@@ -29,10 +30,12 @@ class Snapshot:
     id: str
     at: float
     tags: tuple[str, ...]
+    tree: str = ""
 
     @classmethod
     def read(cls, row: Mapping[str, Any]) -> Snapshot:
-        return cls(row["id"], datetime.fromisoformat(row["time"]).timestamp(), tuple(row["tags"]))
+        at = datetime.fromisoformat(row["time"]).timestamp()
+        return cls(row["id"], at, tuple(row["tags"]), row["tree"])
 
     def values(self, key: str) -> list[str]:
         return [tag.partition("=")[2] for tag in self.tags if tag.startswith(f"{key}=")]
@@ -54,10 +57,18 @@ class Volume:
     run: str = ""  # that saved it; "" if none could
     snapshot: str = ""  # "" also if it is excluded, or its files are on a file server
     is_live: bool = False  # it was read while it could change, for lack of room for a copy
+    #: The snapshots of archives.py. With an *index*, the tar may be that of an older run.
+    index: str = ""
+    patch: str = ""
+    is_busy: bool = False  # too much had changed for a patch, so the next run does not try one
 
     @property
     def is_directory(self) -> bool:
         return self.name.startswith("/")
+
+    @property
+    def snapshots(self) -> list[str]:
+        return list(filter(None, (self.snapshot, self.index, self.patch)))
 
     @property
     def title(self) -> str:
@@ -77,6 +88,12 @@ class Manifest:
     state: str  # its snapshot
     volumes: tuple[Volume, ...]
     directories: tuple[Volume, ...] = ()
+
+    def parts(self) -> Iterator[tuple[str, list[str]]]:
+        """Yield what is in the backup, and the snapshots that it needs."""
+        yield "the swarm's state", [self.state]
+        for one in (*self.volumes, *self.directories):
+            yield one.title, one.snapshots
 
     def write(self) -> bytes:
         """Format 1 if that can say it all, so that the first release can still restore it."""
@@ -108,6 +125,30 @@ def manifests(snapshots: Iterable[Snapshot]) -> list[Snapshot]:
     return sorted((one for one in snapshots if one.value("outcome")), key=lambda one: one.at)
 
 
+def needs(manifest: Manifest, earlier: Iterable[Volume], *, by_run: bool) -> list[str]:
+    """Return the tags that name what a backup takes from the *earlier* one."""
+    if by_run:
+        runs = {one.run for one in manifest.volumes} - {"", manifest.run}
+        return [f"uses={run}" for run in sorted(runs)]
+    older = {part for one in earlier for part in one.snapshots}
+    return sorted({f"part={one[:8]}" for _, ids in manifest.parts() for one in ids if one in older})
+
+
+def damaged(snapshots: Collection[Snapshot], lacking: Collection[str]) -> set[str]:
+    """Return the backups that need a snapshot which is gone, or is one of *lacking*."""
+    runs = {one.value("run") for one in snapshots if one.id in lacking}
+    intact = {one.id[:8] for one in snapshots if one.id not in lacking}
+    return {
+        one.value("run")
+        for one in manifests(snapshots)
+        if runs & {one.value("run"), *one.values("uses")} or not {*one.values("part")} <= intact
+    }
+
+
+def other_swarms(snapshots: Iterable[Snapshot], cluster: str) -> set[str]:
+    return {one.value("cluster") for one in snapshots} - {"", cluster}
+
+
 def with_older_copies(
     volumes: Iterable[Volume], silent_nodes: Collection[str], earlier: Iterable[Volume]
 ) -> tuple[Volume, ...]:
@@ -128,11 +169,16 @@ def removable(
     kept = [one for one in backups if one.id not in expired]
     needed = {run for one in kept for run in (one.value("run"), *one.values("uses"))}
     finished = {run for one in backups for run in (one.value("run"), *one.values("uses"))}
+    needed_parts = {part for one in kept for part in one.values("part")}
+    known_parts = {part for one in backups for part in one.values("part")}
     parts = [
         one.id
         for one in snapshots
         if not one.value("outcome") and one.value("run") not in needed
-        if one.value("run") in finished or one.at < now - UNFINISHED_SECONDS
+        if one.id[:8] not in needed_parts
+        if one.value("run") in finished
+        or one.id[:8] in known_parts
+        or one.at < now - UNFINISHED_SECONDS
     ]
     return [one.id for one in backups if one.id in expired], parts
 

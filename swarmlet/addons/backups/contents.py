@@ -7,7 +7,7 @@ import secrets
 from collections.abc import Generator, Iterable
 from contextlib import closing, suppress
 
-from swarmlet.addons.backups import catalog
+from swarmlet.addons.backups import archives, catalog
 from swarmlet.addons.backups.catalog import Manifest, Snapshot, Volume
 from swarmlet.addons.backups.restic import BackupError, Restic
 from swarmlet.client.sync import Client, ClientError, Refused
@@ -27,11 +27,14 @@ def read_manifest(restic: Restic, snapshot: Snapshot) -> Manifest:
         raise BackupError(f"backup {snapshot.value('run')} cannot be read: {exc}") from None
 
 
-def find_backup(restic: Restic, run: str | None) -> Manifest:
-    """Return the backup *run*, or else the newest."""
+def find_backup(restic: Restic, run: str | None, cluster: str = "") -> Manifest:
+    """Return the backup *run*, or else the newest; of the swarm *cluster*, if that is given."""
     restic.identify()
     found = [
-        one for one in catalog.manifests(restic.snapshots()) if run in (None, one.value("run"))
+        one
+        for one in catalog.manifests(restic.snapshots())
+        if run in (None, one.value("run"))
+        if cluster in ("", one.value("cluster"))
     ]
     if not found:
         raise BackupError("the repository has no such backup; see `swarmlet backup ls`")
@@ -42,7 +45,15 @@ def find_backup(restic: Restic, run: str | None) -> Manifest:
 
 def read_archive(restic: Restic, volume: Volume) -> Generator[bytes]:
     """Yield the tar of a saved volume or directory. Raises BackupError if it is not whole."""
-    return restic.read(volume.snapshot, volume.file)
+    with closing(restic.read(volume.snapshot, volume.file)) as pieces:
+        if not volume.patch:
+            yield from pieces
+            return
+        patch = b"".join(restic.read(volume.patch, f"{volume.file}.patch"))
+        try:
+            yield from archives.patched(pieces, patch)
+        except archives.BadArchive as exc:
+            raise BackupError(f"{volume.title}: {exc}") from None
 
 
 def local_volumes(client: Client) -> set[str]:
@@ -50,47 +61,87 @@ def local_volumes(client: Client) -> set[str]:
 
 
 def restore_volume(
-    client: Client, restic: Restic, volume: Volume, name: str, *, root: str = ""
+    client: Client,
+    restic: Restic,
+    volume: Volume,
+    name: str,
+    *,
+    root: str = "",
+    node: str = "",
+    path: str = "",
 ) -> None:
     """Fill the volume *name*, which must be new or empty, or a replicated one that is lost.
 
     Under another name, or with a *root*, a saved volume with a `device` becomes a plain one, which
-    leaves the original's disk alone. Raises Occupied.
+    leaves the original's disk alone. With a *path* only that is restored, also among other files.
+    The default *node* is the client's. Raises Occupied.
     """
-    if not volume.node and client.get("/info")["Swarm"].get("ControlAvailable"):
+    if not (volume.node or path) and client.get("/info")["Swarm"].get("ControlAvailable"):
         restore_replicated_volume(client, restic, volume, name)
         return
     is_plain = not volume.node or (volume.snapshot and (root or name != volume.name))
     options = {} if is_plain else volume.options
-    if is_new := name not in local_volumes(client):
-        client.post(
-            "/volumes/create", {"Name": name, "Labels": volume.labels, "DriverOpts": options}
-        )
+    volumes, host = f"{_host(node)}/volumes" if node else "/volumes", _host(node)
+    if is_new := not _exists(client, f"{volumes}/{name}"):
+        if path and not volume.node and name == volume.name:
+            raise BackupError(f"there is no volume {name}: restore all of it, or give --as")
+        body = {"Name": name, "Labels": volume.labels, "DriverOpts": options}
+        client.post(volumes if node else "/volumes/create", body)
     if not volume.snapshot:
         return
     try:
-        if is_new and (path := bound_directory(options)):  # which may have to be created
-            _fill(client, restic, volume, "/swarmlet/directories/archive", directory=path)
+        if is_new and (directory := bound_directory(options)):  # which may have to be created
+            restore_directory(client, restic, volume, to=directory, node=node, path=path)
         else:
-            _fill(client, restic, volume, f"/swarmlet/volumes/{name}/archive")
+            _fill(client, restic, volume, f"{host}/volumes/{name}/archive", path)
     except Occupied:
         raise
     except BaseException:
-        remove_volumes(client, [name] if is_new else [])
+        if is_new:
+            with suppress(ClientError):
+                client.delete(f"{volumes}/{name}")
         raise
 
 
-def restore_directory(client: Client, restic: Restic, directory: Volume, *, root: str = "") -> str:
-    """Restore it below *root*, and return its path. It must be new or empty. Raises Occupied."""
-    path = posixpath.normpath(root.rstrip("/") + directory.name)
-    _fill(client, restic, directory, "/swarmlet/directories/archive", directory=path)
-    return path
+def restore_directory(
+    client: Client,
+    restic: Restic,
+    directory: Volume,
+    *,
+    root: str = "",
+    to: str = "",
+    node: str = "",
+    path: str = "",
+) -> str:
+    """Restore it below *root*, or *to* another place, and return where. As restore_volume()."""
+    to = posixpath.normpath(to or root.rstrip("/") + directory.name)
+    _fill(client, restic, directory, f"{_host(node)}/directories/archive", path, directory=to)
+    return to
 
 
-def _fill(client: Client, restic: Restic, volume: Volume, target: str, **query: str) -> None:
+def _host(node: str) -> str:
+    return f"/swarmlet/nodes/{node}" if node else "/swarmlet"
+
+
+def _exists(client: Client, target: str) -> bool:
     try:
-        with closing(read_archive(restic, volume)) as pieces:
-            b"".join(client.stream("PUT", target, pieces=pieces, query=query))
+        client.get(target)
+    except Refused as exc:
+        if exc.status == 404:
+            return False
+        raise
+    return True
+
+
+def _fill(
+    client: Client, restic: Restic, volume: Volume, target: str, path: str = "", **query: str
+) -> None:
+    try:
+        with closing(read_archive(restic, volume)) as whole:
+            pieces = archives.part_of(whole, path) if path else whole
+            b"".join(
+                client.stream("PUT", target, pieces=pieces, query=query | {"path": path or None})
+            )
     except Refused as exc:
         if exc.status == 409 and "holds files already" in str(exc):
             raise Occupied(str(exc)) from None

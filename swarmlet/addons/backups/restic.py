@@ -4,26 +4,59 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import shlex
 import shutil
 import signal
 import subprocess
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+import tempfile
+import time
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any
+from urllib.parse import quote, urlsplit
 
 from swarmlet.addons.backups.catalog import TAG, Snapshot
 from swarmlet.files import memfd
+from swarmlet.model import backups
 from swarmlet.model.backups import is_directory, without_passwords
 
 #: Restic retries an unreachable server for a quarter of an hour.
 OPEN_SECONDS = 60.0
 STOP_SECONDS = 10.0
 PIECE_BYTES = 1 << 18
+#: How long a backup waits for a check or a prune of someone else, and how long these wait in turn.
+SHARED_LOCK_SECONDS, EXCLUSIVE_LOCK_SECONDS = 3600.0, 120.0
+LOCK_PAUSE_SECONDS_MAX = 30.0
+#: The variables of this process that restic gets too.
+_INHERITED = (
+    "PATH",
+    "HOME",
+    "TMPDIR",
+    "SSH_AUTH_SOCK",
+    *backups.PROXIES,
+    *map(str.lower, backups.PROXIES),
+)
+_DAMAGED = re.compile(r"repository contains errors|LoadIndex returned errors")
+_HINTS = {
+    "certificate signed by unknown authority": "give the server's CA with --cacert",
+    "Permission denied (publickey": "give a key with --ssh-key",
+}
 
 
 class BackupError(Exception):
     """Its text is for the operator, and has no secret in it."""
+
+
+class Locked(BackupError):
+    """Another program has locked the repository."""
+
+
+class _Failed(BackupError):
+    def __init__(self, text: str, said: str) -> None:
+        super().__init__(text)
+        self.said = said  # all of it, secrets too
 
 
 @contextmanager
@@ -75,12 +108,12 @@ class Restic:
         """Store *content* as the file *name*, and return the ID of the snapshot.
 
         If the stream raises, restic is stopped before its input ends, and so stores nothing.
+        A stream cannot be repeated, so it is for the caller to wait for a lock: see patiently().
         """
-        words = ["backup", "--json", "--quiet", "--stdin", "--stdin-filename", name]
+        words = ["backup", "--json", "--quiet", "--force", "--stdin", "--stdin-filename", name]
         words += ["--host", TAG, "--tag", ",".join((TAG, *tags))]
         if isinstance(content, bytes):  # from a file, which is whole even if this process dies
-            with _memory_file(content) as file:
-                said = self._call(*words, stdin=file)
+            said = self.patiently(lambda: self._call(*words, stdin=content))
         else:
             with _memory_file() as out:
                 with self._running(words, subprocess.PIPE, out) as process:
@@ -92,6 +125,19 @@ class Restic:
                 out.seek(0)
                 said = out.read()
         return str(json.loads(said.splitlines()[-1])["snapshot_id"])
+
+    def patiently[T](self, work: Callable[[], T], seconds: float = SHARED_LOCK_SECONDS) -> T:
+        """Repeat *work* while it raises Locked. Restic itself waits only since 0.16."""
+        deadline, pause = time.monotonic() + seconds, 1.0
+        while True:
+            try:
+                return work()
+            except Locked:
+                if time.monotonic() + pause > deadline:
+                    raise
+            time.sleep(pause)  # noqa: TID251 (a process of its own)
+            pause = min(2 * pause, LOCK_PAUSE_SECONDS_MAX)
+            self.remove_stale_locks()
 
     def read(self, snapshot: str, name: str) -> Generator[bytes]:
         """Yield the file *name*. Raises BackupError at the end if that was not all of it."""
@@ -105,7 +151,9 @@ class Restic:
         """Return the snapshots with all these *tags* that the rules do not keep."""
         rules = [f"--keep-{rule}={count}" for rule, count in keep.items()]
         chosen = ("--group-by", "host", "--tag", ",".join((TAG, *tags)))
-        groups: Any = self._call("forget", "--dry-run", "--json", *chosen, *rules).strip()
+        groups: Any = self._call(
+            "forget", "--dry-run", "--no-lock", "--json", *chosen, *rules
+        ).strip()
         groups = json.loads(groups or "[]") or ()
         return {row["id"] for group in groups for row in group["remove"] or ()}
 
@@ -114,19 +162,115 @@ class Restic:
 
     def forget(self, snapshots: Sequence[str]) -> None:
         for at in range(0, len(snapshots), 1000):
-            self._call("forget", "--quiet", *snapshots[at : at + 1000])
+            self._exclusively("forget", "--quiet", *snapshots[at : at + 1000])
+        # Before 0.19 restic succeeds even if the server has refused.
+        if snapshots and (left := self._list("snapshots").intersection(snapshots)):
+            raise BackupError(f"restic could not remove snapshot {min(left)[:8]}")
 
     def prune(self) -> None:
-        self._call("prune", "--quiet")
+        self._exclusively("prune", "--quiet")
+
+    def size(self) -> int:
+        said = self._call("stats", "--no-lock", "--json", "--mode", "raw-data")
+        return int(json.loads(said.splitlines()[-1])["total_size"])
+
+    def check(self, share: str, *, lock: bool) -> str:
+        """Return what restic finds wrong, or "". The packs of *share*, such as 3/16, are read."""
+        words = ("check", "--quiet", *([f"--read-data-subset={share}"] if share else ()))
+        try:
+            self._exclusively(*words) if lock else self._call(*words, "--no-lock")
+        except _Failed as exc:
+            if _DAMAGED.search(exc.said):
+                return self.without_secrets(exc.said)
+            raise
+        return ""
+
+    def packs(self) -> frozenset[str]:
+        return self._list("packs")
+
+    def users_of(self, packs: Sequence[str]) -> set[str]:
+        """Return the snapshots that need something of these *packs*."""
+        rows = json.loads(self._call("find", "--no-lock", "--json", "--pack", *packs) or "[]")
+        return {row["snapshot"] for row in rows}
+
+    def remove_packs(self, packs: Sequence[str]) -> None:
+        """Take damaged packs out. A directory keeps them in `damaged/`, if restic saves nothing."""
+        version = re.findall(rb"\d+", self._call("version"))[:2]
+        if tuple(map(int, version)) >= (0, 17):
+            with tempfile.TemporaryDirectory() as folder:  # where it leaves copies of them
+                self._exclusively("repair", "packs", *packs, folder=folder)
+            return
+        if not is_directory(self.repository):
+            raise BackupError("delete those files on the server, or install restic 0.17 or newer")
+        try:
+            (aside := Path(self.repository, "damaged")).mkdir(exist_ok=True)
+            for pack in packs:
+                Path(self.repository, "data", pack[:2], pack).replace(aside / pack)
+        except OSError as exc:
+            raise BackupError(str(exc)) from None
+
+    def rebuild_index(self) -> None:
+        self._exclusively("rebuild-index", "--quiet")
+
+    def _list(self, kind: str) -> frozenset[str]:
+        return frozenset(self._call("list", "--no-lock", kind).decode().split())
+
+    def _exclusively(self, *words: str, folder: str | None = None) -> bytes:
+        return self.patiently(lambda: self._call(*words, folder=folder), EXCLUSIVE_LOCK_SECONDS)
 
     def _call(
-        self, *words: str, stdin: IO[bytes] | None = None, seconds: float | None = None
+        self,
+        *words: str,
+        stdin: bytes = b"",
+        seconds: float | None = None,
+        folder: str | None = None,
     ) -> bytes:
-        with _memory_file() as out:
-            with self._running(words, stdin or subprocess.DEVNULL, out, seconds):
+        with _memory_file(stdin) as given, _memory_file() as out:
+            with self._running(words, given, out, seconds, folder):
                 pass
             out.seek(0)
             return out.read()
+
+    def _options(self, stack: ExitStack) -> list[str]:
+        """Return the flags for the CA, SSH and the like. Their files exist only in memory."""
+
+        def file_of(name: str) -> str:
+            file = stack.enter_context(_memory_file(f"{self.variables[name]}\n".encode()))
+            os.fchmod(file.fileno(), 0o600)
+            return f"/proc/{os.getpid()}/fd/{file.fileno()}"
+
+        words = [f"--option={one}" for one in self.variables.get(backups.OPTIONS, "").split()]
+        if backups.CA in self.variables:
+            words.append(f"--cacert={file_of(backups.CA)}")
+        if backups.SSH_KEY in self.variables:
+            login, port = sftp_server(self.repository)
+            settings = (
+                *("BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes"),
+                *("UpdateHostKeys=no", "CheckHostIP=no", "ServerAliveInterval=60"),
+                f"UserKnownHostsFile={file_of(backups.KNOWN_HOSTS)}",
+            )
+            ssh = ["ssh", "-F", "none", "-i", file_of(backups.SSH_KEY), "-p", str(port)]
+            ssh += [*(f"-o{one}" for one in settings), "-s", "--", login, "sftp"]
+            words.append(f"--option=sftp.command={shlex.join(ssh)}")
+        return words
+
+    def _address(self) -> str:
+        """The repository. Restic reads a REST server's login from variables only since 0.16.1."""
+        user, secret = (
+            self.variables.get(f"RESTIC_REST_{it}", "") for it in ("USERNAME", "PASSWORD")
+        )
+        scheme, _, rest = self.repository.partition("://")
+        if not (user and scheme.startswith("rest:")) or "@" in rest.partition("/")[0]:
+            return self.repository
+        return f"{scheme}://{quote(user, safe='')}:{quote(secret, safe='')}@{rest}"
+
+    def _failure(self, what: str, said: str) -> BackupError:
+        lines = dict.fromkeys(map(_plain, said.splitlines()))
+        text = " ".join(self.without_secrets(" ".join(lines)).split())[:500]
+        text += "".join(f"; {hint}" for sign, hint in _HINTS.items() if sign in said)
+        if "repository is already locked" in said:
+            return Locked(f"restic {what}: {text}")
+        return _Failed(f"restic {what}: {text}", said)
 
     @contextmanager
     def _running(
@@ -135,20 +279,22 @@ class Restic:
         stdin: IO[bytes] | int,
         stdout: IO[bytes] | int,
         seconds: float | None = None,
+        folder: str | None = None,
     ) -> Iterator[subprocess.Popen[bytes]]:
         """Wait for restic after the block, or stop it if the block raises."""
         if (program := shutil.which("restic")) is None:
             raise BackupError("restic is not installed on this host; try `apt install restic`")
         environment = {
-            **{name: os.environ[name] for name in ("PATH", "HOME", "TMPDIR") if name in os.environ},
-            **self.variables,
-            "RESTIC_REPOSITORY": self.repository,
+            **{name: os.environ[name] for name in _INHERITED if name in os.environ},
+            **{name: it for name, it in self.variables.items() if name not in backups.SETTINGS},
+            "RESTIC_REPOSITORY": self._address(),
             "RESTIC_PASSWORD": self.password,
         }
-        command = [program, "--no-cache", *words]  # a cache would grow on the root file system
-        with _memory_file() as errors:
+        with _memory_file() as errors, ExitStack() as files:
+            # A cache would grow on the root file system.
+            command = [program, "--no-cache", *self._options(files), *words]
             process = subprocess.Popen(
-                command, stdin=stdin, stdout=stdout, stderr=errors, env=environment
+                command, stdin=stdin, stdout=stdout, stderr=errors, env=environment, cwd=folder
             )
             try:
                 yield process
@@ -159,11 +305,27 @@ class Restic:
                 _stop(process)
             if code != 0:
                 errors.seek(0)
-                said = " ".join(
-                    self.without_secrets(errors.read().decode(errors="replace")).split()
-                )
                 ending = "did not answer in time" if code is None else "failed"
-                raise BackupError(f"restic {words[0]} {ending}: {said[:500]}")
+                raise self._failure(f"{words[0]} {ending}", errors.read().decode(errors="replace"))
+
+
+def sftp_server(repository: str) -> tuple[str, int]:
+    """Return [USER@]HOST and the port, of `sftp:USER@HOST:PATH` or `sftp://USER@HOST:PORT/PATH`."""
+    if not repository.startswith("sftp://"):
+        return repository.split(":")[1], 22
+    try:
+        url = urlsplit(repository)
+        return "@".join(filter(None, (url.username, url.hostname))), url.port or 22
+    except ValueError as exc:
+        raise BackupError(f"the repository's address cannot be read: {exc}") from None
+
+
+def _plain(line: str) -> str:
+    """Restic 0.18 writes errors as JSON if it is asked for that. Stack traces are left out."""
+    with suppress(ValueError, KeyError, TypeError, AttributeError):
+        found = json.loads(line)
+        return " ".join(map(_plain, (found.get("error") or found)["message"].splitlines()))
+    return "" if line.startswith(("\t", "github.com/", "main.", "runtime.")) else line
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:

@@ -18,6 +18,7 @@ The map (routes.py collects the routes)
     datachecks.py volumechanges.py  whether services keep their data through a change
     imagetags.py attachments.py containerlookup.py  what nodes ask of the leader
     upgrade.py          the rolling upgrade of swarmlet itself; upgradesurvey.py asks the nodes
+    backupschedule.py   scheduled backups; backuprequests.py reads their repository
     recovery.py         backup, restore, and recovery from a lost quorum
 
 What always holds

@@ -43,6 +43,7 @@ from swarmlet.model import (
     Upgrade,
     User,
 )
+from swarmlet.model.backups import SCHEDULE_ID
 from swarmlet.model.proxies import write_proxy
 from swarmlet.model.users import Caller, Via
 from swarmlet.util.records import dataclass
@@ -80,7 +81,15 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             return row.name, {"Size": row.size, "Copies": row.copies, "MoveTo": row.moving_to}
         case BackupSchedule():
             access = _Hidden((row.repository, row.password, dict(row.variables)))
-            return "backups", {"Repository": access, "Every": row.every, "Keep": dict(row.keep)}
+            if row.id != SCHEDULE_ID:
+                return None
+            choice = {"Included": list(row.included), "Excluded": list(row.excluded)}
+            return "backups", {
+                "Repository": access,
+                "Every": row.every,
+                "Keep": dict(row.keep),
+                **choice,
+            }
         case Proxy():
             return row.id, write_proxy(row)
         case Alert():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from swarmlet.api.cluster import (
     attachments,
+    backuprequests,
     backupschedule,
     containerlookup,
     datachecks,
@@ -35,6 +36,7 @@ ROUTES: tuple[Route, ...] = (
     *recovery.ROUTES,
     *recovery.BACKUP_ROUTES,
     *backupschedule.ROUTES,
+    *backuprequests.ROUTES,
     *nodes.ROUTES,
     *services.ROUTES,
     *volumes.BINDING_ROUTES,

@@ -32,16 +32,16 @@ CERTIFICATE_SECONDS = 14 * 86_400.0
 ALERT_ATTEMPTS = 3
 #: All kinds of conditions that a daemon finds.
 KINDS = """
-    alert-failing backup-failed backup-none backup-overdue ca-rotation certificate fleet-hub
-    fleet-link floating-ip ingress-ca job-failed job-missed job-waiting manager-locked
-    manager-unreachable managers-unsealed networks-unencrypted no-leader no-swarm node-address
-    node-clock node-disk node-down node-encryption node-error node-ingress node-memory node-shutdown
-    node-tasks node-version port-taken proxy-down quorum-at-risk rollout-halted route-shared
-    service-crash-loop service-replicas service-unbound service-update service-waiting site-silent
-    site-unwell stack-deploying stack-drift stack-follow stack-followed stack-unfinished upgrade
-    upgrade-halted volume-damaged volume-degraded volume-displaced volume-full volume-growth
-    volume-leftover volume-replaced volume-split volume-unavailable
-    rehearsal restore-unfinished site-duplicate
+    alert-failing backup-damaged backup-failed backup-none backup-overdue backup-undecided
+    ca-rotation certificate fleet-hub fleet-link floating-ip ingress-ca job-failed job-missed
+    job-waiting manager-locked manager-unreachable managers-unsealed networks-unencrypted no-leader
+    no-swarm node-address node-clock node-disk node-down node-encryption node-error node-ingress
+    node-memory node-shutdown node-tasks node-version port-taken proxy-down quorum-at-risk rehearsal
+    restore-unfinished rollout-halted route-shared service-crash-loop service-replicas
+    service-unbound service-update service-waiting site-duplicate site-silent site-unwell
+    stack-deploying stack-drift stack-follow stack-followed stack-unfinished upgrade upgrade-halted
+    volume-damaged volume-degraded volume-displaced volume-full volume-growth volume-leftover
+    volume-replaced volume-split volume-unavailable
 """.split()  # noqa: SIM905 (a list would take a line for each)
 _NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.
@@ -310,7 +310,17 @@ def _backups(site: Site, view: View) -> Iterator[Condition]:
         if schedule.complete_at
         else "none was complete yet"
     )
-    if last is not None and (last.outcome != backups.COMPLETE or last.message):
+    if names := backups.undecided(
+        schedule, view.state.bindings.values(), view.state.services.values()
+    ):
+        summary, cause = "services write data that is not backed up", backups.undecided_text(names)
+        yield Condition("backup-undecided", "", WARNING, summary, cause, "swarmlet backup include")
+    if schedule.damaged:
+        summary = f"these backups lack data: {', '.join(schedule.damaged[:5])}"
+        cause = "the repository was damaged, and no space is freed until they are removed"
+        yield Condition("backup-damaged", "", WARNING, summary, cause, "swarmlet backup rm ID")
+    is_said = last is not None and last.message == backups.undecided_text(schedule.undecided)
+    if last is not None and (last.outcome != backups.COMPLETE or last.message) and not is_said:
         what = {backups.FAILED: "has failed", backups.PARTIAL: "was partial"}
         summary = f"the last backup {what.get(last.outcome, 'had an error')}, and {complete}"
         yield Condition("backup-failed", "", WARNING, summary, last.message, command)

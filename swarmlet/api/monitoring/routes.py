@@ -24,7 +24,7 @@ from swarmlet.api.http.forwarding import forward
 from swarmlet.api.http.rights import Right
 from swarmlet.api.http.router import answer_as
 from swarmlet.api.monitoring import metrics
-from swarmlet.api.monitoring.conditions import assess, backup_schedule, managers_to_spare
+from swarmlet.api.monitoring.conditions import assess, managers_to_spare
 from swarmlet.api.monitoring.site import Site, verdict
 from swarmlet.docker.times import timestamp
 from swarmlet.engine.hostusage import STEPS, read_usage
@@ -129,7 +129,8 @@ def write_status(site: Site) -> dict[str, Any]:
 
 def _overview(site: Site, view: View) -> dict[str, Any]:
     state, nodes = view.state, view.state.nodes.values()
-    schedule = None if site.is_masked else backup_schedule(view)
+    schedules = () if site.is_masked else state.rows(Table.BACKUP_SCHEDULE).values()
+    saved = max((one.complete_at for one in schedules), default=0.0)  # also of a former schedule
     return {
         "Nodes": len(nodes),
         "ReadyNodes": sum(node_state(node, view) == "ready" for node in nodes),
@@ -138,9 +139,7 @@ def _overview(site: Site, view: View) -> dict[str, Any]:
         "Services": len(state.services),
         "RunningTasks": sum(map(view.is_ready, state.tasks.values())),
         "ReplicatedVolumes": sum(not volume.removed for volume in state.volumes.values()),
-        "LastBackup": timestamp(schedule.complete_at)
-        if schedule and schedule.complete_at
-        else None,
+        "LastBackup": timestamp(saved) if saved else None,
         "IsHub": any(not fleet.site for fleet in state.rows(Table.FLEET).values()),
     }
 

@@ -59,7 +59,7 @@ class TarOut:
     write: Write
     owners: Owners = HOST_OWNERS
     unread: frozenset[int] = frozenset()
-    left_out: frozenset[tuple[int, int]] = frozenset()  # directories, by device and inode
+    unread_folders: frozenset[tuple[int, int]] = frozenset()  # by device and inode
     latest: int | None = None  # seconds since 1970: what is newer is said to be of then
     complete: bool = False  # what is not ours to read is a failure, and not left out
     comes_back: bool = False  # it is we who unpack it: what we would refuse then is a failure
@@ -137,7 +137,10 @@ class TarOut:
         try:
             self._head(entry, inner)
             opened = os.fstat(inner)
-            if opened.st_dev in self.unread or (opened.st_dev, opened.st_ino) in self.left_out:
+            if (
+                opened.st_dev in self.unread
+                or (opened.st_dev, opened.st_ino) in self.unread_folders
+            ):
                 return
             for child in sorted_names(inner):
                 check_depth(shown, depth + 1)

@@ -86,7 +86,7 @@ def write_root(view: View, below: str, is_last: bool, pipe: int) -> None:
 def write_volume(view: Folder, pipe: int) -> None:
     def work(root: int, write: Write) -> None:
         out = TarOut(write, complete=True, comes_back=True, keeps=volume_keeps_xattr)
-        out.left_out, out.unread = view.left_out, view.unread
+        out.unread_folders, out.unread = view.left_out, view.unread
         add_volume(out, root)
 
     _write(view, work, pipe)

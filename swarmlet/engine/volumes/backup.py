@@ -106,7 +106,7 @@ def write_archive(scratch: Path, pipe: int) -> None:
 
 
 def _walk(view: Folder, copier: _Copier) -> None:
-    copier.left_out, copier.unread = view.left_out, view.unread
+    copier.unread_folders, copier.unread = view.left_out, view.unread
     look(view, lambda root: add_volume(copier, root))
 
 

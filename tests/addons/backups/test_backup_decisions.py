@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import math
 import shutil
 from collections.abc import Iterator
 from dataclasses import replace
@@ -14,7 +16,16 @@ from swarmlet.addons.backups.catalog import Manifest, Snapshot, Volume
 from swarmlet.addons.backups.restic import BackupError, Restic
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import BackupResult, BackupSchedule, Node, NodeId, NodeSpec, NodeState, Role
-from swarmlet.model.backups import check_access, runner_of, seconds_until_due, without_passwords
+from swarmlet.model.backups import (
+    OPTIONS,
+    Choice,
+    check_access,
+    full_reading_seconds,
+    is_reading_due,
+    runner_of,
+    seconds_until_due,
+    without_passwords,
+)
 
 A, B = NodeId("a"), NodeId("b")
 HOURLY = BackupSchedule(id="default", repository="/mnt/usb", password="pw", every=3600, node=A)
@@ -80,6 +91,60 @@ def test_a_restored_manager_gets_one_volume_of_each_name() -> None:
     others += [volume("lost", "b"), volume("unclear", "b"), volume("unclear", "c")]
     manifest = Manifest(run="new", node="a", state="s", volumes=(*wanted, *others))
     assert catalog.volumes_for_host(Manifest.read(manifest.write())) == (wanted, others)
+
+
+def test_only_a_manifest_that_needs_it_has_the_new_format() -> None:
+    plain = Manifest(run="new", node="a", state="s", volumes=(volume("data", "a"),))
+    found = json.loads(plain.write())
+    assert (found["format"], "directories" in found, len(found["volumes"][0])) == (1, False, 8)
+    richer = replace(plain, directories=(replace(volume("/srv/x", "a"), is_live=True),))
+    assert (json.loads(richer.write())["format"], Manifest.read(richer.write())) == (2, richer)
+
+
+def test_a_tar_that_a_later_patch_refers_to_outlives_its_backup() -> None:
+    snapshots = [
+        Snapshot("m1", 1, ("run=1", "outcome=complete")),
+        Snapshot("m2", 2, ("run=2", "outcome=complete", "part=tar1")),
+        *(Snapshot(name, 1, ("run=1",)) for name in ("tar1", "state1")),
+    ]
+    assert catalog.removable(snapshots, {"m1"}, 3) == (["m1"], ["state1"])
+    assert catalog.removable(snapshots[1:3], {"m2"}, 3) == (["m2"], ["tar1"])
+    assert catalog.damaged(snapshots, {"state1"}) == {"1"}
+    assert catalog.damaged(snapshots, {"tar1"}) == {"1", "2"}
+    assert catalog.damaged(snapshots[1:2], ()) == {"2"}
+
+
+def test_nothing_is_saved_that_nobody_has_chosen_but_plain_volumes() -> None:
+    old = Choice()
+    assert [old.saves("data", is_device=False), old.saves("disk"), old.saves("/srv")] == [
+        True,
+        None,
+        None,
+    ]
+    new = Choice(saves_devices=True).changed(["/srv/a"], ["/srv/a/cache", "disk"])
+    names = ("other-disk", "disk", "/srv/a", "/srv/a/b", "/srv/a/cache/x", "/srv/ab")
+    assert list(map(new.saves, names)) == [True, False, True, True, False, None]
+    assert new.changed(["disk"], ["/srv/a"]) == Choice(("disk",), ("/srv/a", "/srv/a/cache"), True)
+
+
+@pytest.mark.parametrize("every", [60, 3600, 86_400, 7 * 86_400])
+@pytest.mark.parametrize("size", [0, 10**7, 10**9, 10**12])
+def test_all_is_read_back_within_a_month_unless_a_limit_forbids(every: int, size: int) -> None:
+    free = replace(HOURLY, repository="s3:example/bucket", every=every, size=size)
+    assert (full_reading_seconds(free) or math.inf) <= 28 * 86_400
+    limited = replace(free, read_limit=10**7, read_at=1000)
+    assert size / (full_reading_seconds(limited) or 0) <= 10**7 / 86_400 * 1.001
+    assert is_reading_due(limited, 1001) == (size == 0)
+    never = replace(free, read_limit=0)
+    assert (full_reading_seconds(never), is_reading_due(never, 10**9)) == (None, False)
+
+
+def test_options_cannot_name_a_program() -> None:
+    check_access("rclone:nas:x", "pw", {"RCLONE_CONFIG_NAS_TYPE": "smb"})
+    check_access("s3:example/bucket", "pw", {OPTIONS: "s3.bucket-lookup=dns s3.connections=2"})
+    for bad in ({OPTIONS: "sftp.command=id"}, {OPTIONS: "x"}, {"RCLONE_CONFIG_NAS_SSH": "id"}):
+        with pytest.raises(SpecError):
+            check_access("s3:example/bucket", "pw", bad)
 
 
 def test_no_repository_is_begun_where_a_disk_is_missing_or_among_other_files(
