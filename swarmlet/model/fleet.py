@@ -26,6 +26,8 @@ ADDRESSES_MAX, LABELS_MAX = 8, 32
 FOLDER, PROCESS_SOCKET, TUNNEL_SOCKET = "fleet", "process.sock", "tunnel.sock"
 #: Of a report: its conditions, and the characters of each text.
 CONDITIONS_MAX, TEXT_CHARACTERS_MAX = 10, 200
+#: Of the reason why a site has refused a stack, which ends with what to do about it.
+MESSAGE_CHARACTERS_MAX = 800
 SEVERITIES: Final = "note", "warning", "critical"
 #: The kind of source of a stack that a site has from its hub, and the words of its one error that
 #: does not count as a failure.
@@ -198,7 +200,7 @@ def _read_stack(fields: Fields) -> dict[str, Any]:
         "Revision": number,
         "Serial": serial,
         "State": state if state in STACK_STATES else "deploying",
-        "Message": _plain(fields.text("Message")),
+        "Message": _plain(fields.text("Message"), MESSAGE_CHARACTERS_MAX),
     }
 
 
