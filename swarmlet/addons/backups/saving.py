@@ -121,7 +121,7 @@ class Run:
             damage = checking.examine(restic, share, known)
             if needs_repair(damage):  # or it was being pruned, which a lock rules out
                 with suppress(Locked):
-                    damage = checking.examine(restic, share, known, lock=True)
+                    damage = checking.examine(restic, changed=damage.changed, lock=True)
         except BackupError as exc:
             self._warnings.append(f"the repository was not read back: {exc}")
             return known

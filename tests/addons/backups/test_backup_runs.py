@@ -156,7 +156,8 @@ def spoil(folder: Path, how: str) -> Path:
 @pytest.mark.parametrize("how", ["lost", "cut", "changed", "index"])
 def test_the_run_that_finds_damage_warns_and_is_whole(version: str, folder: Path, how: str) -> None:
     site = Site(folder)
-    assert site.run() == ("complete", "")
+    # Only a changed pack has to be read. The older restic tries to read a lost one for a minute.
+    assert site.run(read_limit=None if how == "changed" else 0) == ("complete", "")
     first = site.id
     spoil(folder, how)
     outcome, message = site.run()
@@ -169,7 +170,7 @@ def test_a_backup_whose_data_is_gone_is_named_and_kept_until_it_is_removed(
     version: str, folder: Path
 ) -> None:
     site = Site(folder)
-    site.run(keep={"last": 5})
+    site.run(keep={"last": 5}, read_limit=0)
     first, site.files = site.id, {"other": b"new"}
     spoil(folder, "lost")
     assert "was damaged" in site.run()[1]
@@ -179,7 +180,11 @@ def test_a_backup_whose_data_is_gone_is_named_and_kept_until_it_is_removed(
     assert site.restic.check("1/1", lock=False) == ""
 
 
-def test_what_a_verification_finds_is_repaired_by_a_run_that_reads_nothing(folder: Path) -> None:
+@needs_rclone
+@pytest.mark.parametrize("version", ["newest"], indirect=True)
+def test_what_a_verification_finds_is_repaired_by_a_run_that_reads_nothing(
+    version: str, folder: Path
+) -> None:
     site = Site(folder)
     site.run(read_limit=0)
     spoil(folder, "changed")
@@ -195,7 +200,7 @@ def test_small_changes_in_many_files_store_little(folder: Path) -> None:
 
     site = Site(folder)
     site.files = {f"{number:04}": os.urandom(6000) for number in range(2000)}
-    site.run(keep={"last": 1})
+    site.run(keep={"last": 1}, read_limit=0)
     for start in (0, 1):
         before = size()
         site.files |= {name: site.files[name] + b"xy" for name in list(site.files)[start::100]}
@@ -321,9 +326,10 @@ def test_s3_with_a_private_ca(version: str, folder: Path, tmp_path: Path) -> Non
             backups.OPTIONS: "s3.bucket-lookup=path",
         }
         site = Site(repository, keys)
+        site.files["photo"] = os.urandom(500_000)  # so that it is read back as one share
         assert site.run(keep={"last": 1}) == ("complete", "")
-        spoil(folder, "lost")
-        assert site.run()[0] == "complete"
+        spoil(folder, "changed" if version == "newest" else "lost")
+        assert "was damaged" in site.run(read_limit=None if version == "newest" else 0)[1]
         assert (site.restored(), site.backups()) == (site.files, [site.id])
 
 
