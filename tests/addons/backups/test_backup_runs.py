@@ -317,6 +317,8 @@ def test_s3_with_a_private_ca(version: str, folder: Path, tmp_path: Path) -> Non
     words = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=nas"
     more = ["-addext", "subjectAltName=IP:127.0.0.1", "-out", certificate, "-keyout", key]
     subprocess.run([*words.split(), *more], check=True, capture_output=True)
+    for one in (folder / "data").iterdir():  # S3 has no empty directories, and rclone lists each
+        one.rmdir()
     with served("s3", folder.parent, "--cert", certificate, "--key", key) as (repository, keys):
         if version == "newest":  # the older one tries again for a minute
             with pytest.raises(BackupError, match="--cacert"):
