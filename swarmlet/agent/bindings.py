@@ -211,6 +211,18 @@ class Replicas:
         write_record(self._volumes.folder / FILE, found)
 
 
+def forget_earlier_restore(volumes: Volumes, node: NodeId) -> None:
+    """Forget the replicas that ran here as *node*, unless their volumes are still there. Blocks.
+
+    Else the volumes that are restored next would pass for the old copies of those replicas.
+    """
+    path, there = volumes.folder / FILE, volumes.names()
+    with suppress(DamagedRecord):
+        if found := read_record(path, _List):
+            kept = (it for it in found.kept if it.replica.node != node or there & set(it.volumes))
+            write_record(path, _List(tuple(kept)))
+
+
 def _with_data(kept: _Kept, data: Set[str]) -> _Kept:
     replica = replace(
         kept.replica,

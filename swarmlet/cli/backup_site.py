@@ -25,16 +25,21 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def _shared(file: IO[bytes]) -> Iterator[Restic]:
-    """Open the repository with what `swarmlet fleet backup-access` has printed."""
+def _repository(file: IO[bytes] | None, given: dict[str, Any]) -> Iterator[tuple[Restic, str]]:
+    """Yield it, and the swarm's ID if *file* is given: several sites may share a repository."""
+    if file is None:
+        with opened(**given) as restic:
+            yield restic, ""
+        return
     try:
         fields = Fields(json.load(file))
+        swarm = fields.text("Swarm")
         access = fields.text("Repository"), fields.text("Password"), fields.text_map("Variables")
         backups.check_access(*access)
     except ValueError, SpecError:
         raise Misuse("--access-file: is not from `swarmlet fleet backup-access`") from None
     try:
-        yield Restic(*access)
+        yield Restic(*access), swarm
     except BackupError as exc:
         raise Failure(str(exc)) from None
 
@@ -86,8 +91,8 @@ def restore_site(
     if bool(access_file) == bool(access["repository"]):
         raise Misuse("give either --from with --password-file, or --access-file")
     query = {"advertise": advertise_addr or None, "listen": listen_addr or None, "force": force}
-    with _shared(access_file) if access_file else opened(**access) as it:
-        manifest = contents.find_backup(it, run)
+    with _repository(access_file, access) as (it, swarm):
+        manifest = contents.find_backup(it, run, swarm)
 
         def checked(mode: str) -> restoring.SiteRestore:
             site = restoring.SiteRestore(app.client, it, manifest, query | {"mode": mode}, emit)

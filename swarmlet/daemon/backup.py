@@ -48,7 +48,15 @@ from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import cluster_bytes
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.http.exchange import ApiError
-from swarmlet.identity import Credentials, KeyPair, NodeCertificate, Role, Vault, accept
+from swarmlet.identity import (
+    CertificateAuthority,
+    Credentials,
+    KeyPair,
+    NodeCertificate,
+    Role,
+    Vault,
+    accept,
+)
 from swarmlet.identity.credentials import joining_context
 from swarmlet.identity.keys import BadKey
 from swarmlet.identity.rotation import Phase
@@ -250,7 +258,7 @@ async def as_requested(
         kept = here.keys() if request.kept is None else request.kept
         root = str(settings.state_dir / REHEARSAL_FOLDER)
         state = restores.rehearsing(state, backup.node, root=root, restored=here, kept=kept)
-        return replace(backup, state=state)
+        return replace(backup, state=_with_own_keys(state))
     if not request.takes_over and (outside := restores.reaching_outside(state)):
         raise ApiError(
             MODE_REQUIRED,
@@ -262,6 +270,21 @@ async def as_requested(
     after = max(request.after, await _ask_hub(state, force=request.force))
     state = restores.taking_over(state, after=after, now=time.time(), pause=request.pauses_backups)
     return replace(backup, state=state)
+
+
+def _with_own_keys(state: ClusterState) -> ClusterState:
+    """So that no node of the original accepts a rehearsal, whatever address it may come by."""
+    cluster = state.cluster
+    assert cluster is not None
+    root = CertificateAuthority.create(cluster.id, now=time.time())
+    cluster = replace(
+        cluster,
+        ca_certificate=root.certificate,
+        ca_key=root.key.pem,
+        roots=None,
+        gossip_keys=tuple(replace(it, key=os.urandom(len(it.key))) for it in cluster.gossip_keys),
+    )
+    return replace(state, tables={**state.tables, Table.CLUSTER: {cluster.id: cluster}})
 
 
 async def _ask_hub(state: ClusterState, *, force: bool) -> int:
@@ -289,13 +312,17 @@ async def restore_cluster(
 ) -> tuple[Membership, Credentials, None]:
     """Lay down what a Node begins its life with: the identity, the log, and its numbers."""
     listen, advertise = request.listen, request.advertise
-    if request.rehearses:  # the original's nodes must not find it, even at a manager's address
-        listen = advertise = "127.0.0.1"
+    if request.rehearses:
+        listen = advertise = restores.LOOPBACK
     reach = await find_reach(settings, listen, advertise, None)
     state = _signed_by_newest_root(backup.state)
     cluster = state.cluster
     assert cluster is not None
     node = backup.node
+    if request.force:  # else the node would open its session with the original, at its old address
+        own = state.nodes[node]
+        own = replace(own, facts=replace(own.facts, address=reach.advertise, port=reach.port))
+        state = replace(state, tables={**state.tables, Table.NODE: {**state.nodes, node: own}})
 
     def lay_down() -> Credentials:
         vault.adopt_key(backup.key)

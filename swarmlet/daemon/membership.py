@@ -18,6 +18,7 @@ from typing import IO, TYPE_CHECKING
 
 import trio
 
+from swarmlet.agent.bindings import forget_earlier_restore
 from swarmlet.agent.nodestorage import leave_storage
 from swarmlet.api.backend import (
     InitRequest,
@@ -408,8 +409,10 @@ class MembershipController:
         if request.only_checks:
             async with self._changing:
                 self._refuse_second("restore")
-                await read()
-                await forget_cluster(self._settings, self._vault)  # what an earlier try has left
+                node, volumes = (await read()).node, self._executor.volumes
+                # What a rehearsal or an earlier try has left.
+                await forget_cluster(self._settings, self._vault)
+                await trio.to_thread.run_sync(forget_earlier_restore, volumes, node)
         else:
             await self._begin_alone("restore", prepare)
         return found[0]

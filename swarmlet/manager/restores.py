@@ -27,6 +27,8 @@ from swarmlet.model.specs import (
     Placement,
 )
 
+#: Of a rehearsal. The nodes of the original must not find it, even on the host of a lost manager.
+LOOPBACK = "127.0.0.1"
 _LOCAL_LOG_DRIVERS = ("", "json-file", "local", "journald", "none")
 #: A rehearsal begins without all other tables, so one that is added later is off there, too.
 #: The history and the revisions of stacks are left out since a rollback would bring old specs back.
@@ -101,13 +103,16 @@ def rehearsing(
     tables[Table.NODE] = {}
     # A site keeps its credentials to fetch images, and for nothing else (addons/fleet/site.py).
     tables[Table.FLEET] = {id_: one for id_, one in state.rows(Table.FLEET).items() if one.site}
+    # With the address of the backup, the node would open its session with the original.
+    facts = replace(node.facts, address=LOOPBACK, data_address="", detour_address="", detour_key="")
+    active = replace(node.spec, availability=Availability.ACTIVE)
     rows: list[Object] = [
         replace(
             cluster,
             spec=replace(cluster.spec, log_driver=_local(cluster.spec.log_driver), volume_copies=0),
             rehearsal=Rehearsal(volumes=tuple(sorted(volumes)), kept=tuple(sorted(kept))),
         ),
-        replace(node, spec=replace(node.spec, availability=Availability.ACTIVE), witness=False),
+        replace(node, spec=active, facts=facts, witness=False),
         *(_service(one, root, written) for one in services),
         *map(_overlay, state.networks.values()),
         *map(_proxy, state.rows(Table.PROXY).values()),

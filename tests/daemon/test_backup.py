@@ -17,6 +17,7 @@ from swarmlet.cluster.session import RESTORE_GAP
 from swarmlet.cluster.state import SCHEMA, ClusterState
 from swarmlet.daemon.backup import (
     Backup,
+    as_requested,
     back_up,
     index_after_restore,
     read_backup_untrusted,
@@ -167,3 +168,23 @@ async def test_a_node_that_missed_a_new_root_trusts_the_restored_manager(
     async with serving(Node(old, credentials)) as address:
         stream = await worker_of(old).transport.connect(address, Protocol.CA)
         await stream.aclose()
+
+
+async def test_no_node_of_the_original_trusts_a_rehearsal(tmp_path: Path) -> None:
+    old, world = Cluster(), World(nodes=0)
+    root, world.state = old.authority, ClusterState()
+    world.write(
+        model.Cluster(id=ClusterId(old.id), ca_certificate=root.certificate, ca_key=root.key.pem)
+    )
+    world.add_node(KEY.node_id)
+    request, settings = (
+        RestoreRequest(rehearses=True),
+        Settings(state_dir=tmp_path, run_dir=tmp_path),
+    )
+    backup = Backup(NodeId(KEY.node_id), KEY, 1, world.state)
+    backup = await as_requested(backup, request, settings, Mock(all=dict))
+    membership, credentials, _ = await restore_cluster(
+        backup, request, settings, Vault(tmp_path / "identity")
+    )
+    assert membership.listen.startswith("127.0.0.1:")
+    assert not TrustBundle(roots=(root.certificate,)).vouches(credentials.certificate.der)

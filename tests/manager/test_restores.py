@@ -79,7 +79,7 @@ def test_a_rehearsal_runs_all_services_on_its_one_node() -> None:
     world.drain("n1")
     world.tick(10)
     assert world.nodes_of(web) == ["n2", "n3"]
-    assert list(rehearsed(world).nodes) == ["n1"]
+    assert [node.facts.address for node in rehearsed(world).nodes.values()] == ["127.0.0.1"]
     world.tick(10)
     assert (world.nodes_of(web), world.nodes_of(agent)) == (["n1", "n1"], ["n1"])
     assert not world.state.services[agent].spec.task.network_mode

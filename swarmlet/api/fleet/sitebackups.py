@@ -2,8 +2,8 @@
 
 POST /swarmlet/fleet/backup-access                on a site: share the schedule's repository
 GET /swarmlet/fleet/backup-access                 on a site, for its process: {"Access"}
-GET, PUT /swarmlet/fleet/sites/{name}/backup-access   on the hub: {"Access"}, which is null, or
-                                                      {"Repository", "Password", "Variables"}
+GET, PUT /swarmlet/fleet/sites/{name}/backup-access   on the hub: {"Access"}, which is null, or has
+                                                      Repository, Password, Variables and Swarm
 PUT /swarmlet/fleet/sites/{name}/takeover         {"Takeover"}, from the hub's process
 """
 
@@ -57,6 +57,7 @@ async def inspect_shared(call: Call) -> Answer:
     one, access = _schedule(call), None
     if one is not None and one.shares_with_hub:
         access = _access(one.repository, one.password, dict(one.variables))
+        access["Swarm"] = call.node.status.cluster_id
     return json_response({"Access": access, "Scheduled": one is not None})
 
 
@@ -68,7 +69,7 @@ async def keep(call: Call) -> None:
     text = ""
     if (given := Fields(await call.request.body.json()).child("Access")) is not None:
         parts = given.text("Repository"), given.text("Password"), dict(given.text_map("Variables"))
-        text = json.dumps(_access(*parts))
+        text = json.dumps(_access(*parts) | {"Swarm": given.text("Swarm")[:64]})
 
     def step(view: View, draft: Draft) -> None:
         if (site := the_site(call)).backup_access != text:
