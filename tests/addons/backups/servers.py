@@ -21,10 +21,11 @@ needs_rclone = pytest.mark.skipif(not RCLONE.exists(), reason="needs rclone: run
 
 def serve_words(kind: str, folder: Path, address: str, *flags: str) -> list[str]:
     """The command that serves *folder* at HOST:PORT. *kind* is s3, restic or sftp."""
+    # Tests change the files behind its back. With no cache at all, rclone would use a whole core.
     own = {
-        "s3": ("--auth-key", f"{USER},{SECRET}", "--dir-cache-time", "0s"),
+        "s3": ("--auth-key", f"{USER},{SECRET}", "--dir-cache-time", "300ms"),
         "restic": ("--user", USER, "--pass", SECRET, "--cache-objects=false"),
-        "sftp": ("--dir-cache-time", "0s"),
+        "sftp": ("--dir-cache-time", "300ms"),
     }[kind]
     common = ("--config", "/dev/null", "--cache-dir", f"{folder}.cache", "--addr", address)
     return [str(RCLONE), "serve", kind, str(folder), *common, *own, *flags]
