@@ -301,7 +301,10 @@ def _check(found: dict[str, Any], last: dict[str, Any] | None) -> None:
             "manager; bring it back, or run `swarmlet backup schedule` on another manager"
         )
     if last and (last["Outcome"] != "complete" or last["Message"]):
-        raise Failure(f"backup {last['ID']}: {last['Outcome']}: {last['Message']}")
+        text = f"backup {last['ID']}: {last['Outcome']}: {last['Message']}"
+        if last["Outcome"] != "complete" or not last["Message"].endswith(backups.REPAIRED):
+            raise Failure(text)
+        complain(f"swarmlet: {text}")
 
 
 @command()

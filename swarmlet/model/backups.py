@@ -23,6 +23,8 @@ RETRY_SECONDS = 600.0
 #: The rules of `restic forget --keep-RULE`.
 KEEP_RULES = ("last", "hourly", "daily", "weekly", "monthly", "yearly")
 COMPLETE, PARTIAL, FAILED = "complete", "partial", "failed"
+#: The end of the warning of a run that has repaired the repository.
+REPAIRED = ", and this run has stored its data again: check the disk or the server"
 #: Restic divides a repository's packs into at most so many shares.
 SHARES_MAX = 256
 #: All shares are read within the first; they are not read faster than within the second.

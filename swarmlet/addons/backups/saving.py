@@ -154,10 +154,7 @@ class Run:
             self._warnings.append(f"the repository is damaged ({files}), and not repaired: {exc}")
             return damage.changed
         self.findings["BadPacks"] = []
-        self._warnings.append(
-            f"the repository was damaged ({files}), and this run has stored its data again; check "
-            "the disk or the server"
-        )
+        self._warnings.append(f"the repository was damaged ({files}){backups.REPAIRED}")
         return ()
 
     def _confirm(self, manifest: Manifest, changed: Collection[str]) -> None:
