@@ -351,7 +351,7 @@ def test_sftp_with_the_schedules_key(
             known = f"* {Path(f'{host_key}.pub').read_text()}"
             return {backups.SSH_KEY: user.read_text().strip(), backups.KNOWN_HOSTS: known}
 
-        with pytest.raises(BackupError, match=r"(?i)host.* has changed|verification failed"):
+        with pytest.raises(BackupError, match=r"HOST IDENTIFICATION|start the sftp session"):
             Site(repository, access(user))
         site = Site(repository, access(host))
         assert site.run() == ("complete", "")
