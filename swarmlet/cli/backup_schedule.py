@@ -173,7 +173,7 @@ def _known(
         if not any(
             f"{a}/".startswith(f"{b}/") for it in known for a, b in ((name, it), (it, name))
         ):
-            raise Misuse(f"{name} is no volume, and no directory that a service writes to")
+            raise Misuse(f"{name} is neither a volume nor a directory that services write to")
     return names
 
 

@@ -37,9 +37,7 @@ async def test_all_that_services_write_is_saved_verified_and_restored() -> None:
             *("--mount", f"type=bind,src={h1.state_dir}/volumes,dst=/state"),
         )
         to = ("--to", photos / "repo", "--password-file", root / "password", "--allow-root-disk")
-        assert (
-            "is no volume" in (await backup("schedule", *to, "--exclude", "x", check=False)).stderr
-        )
+        assert "is neither" in (await backup("schedule", *to, "--exclude", "x", check=False)).stderr
         said = (await backup("schedule", *to, "--exclude", photos / "cache")).stdout
         assert [row.split()[0] for row in said.splitlines()[1:-2]] == ["disk", str(photos)]
         await eventually(

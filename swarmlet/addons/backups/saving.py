@@ -21,7 +21,7 @@ from swarmlet.client.sync import Client, ClientError, Refused
 from swarmlet.model import BackupSchedule, backups
 from swarmlet.model.backups import COMPLETE, PARTIAL, Choice, volume_key
 
-#: Starts the stream of a tar anew at each call.
+#: Starts a new stream of a tar at each call.
 type Archive = Callable[[], Generator[bytes]]
 
 
