@@ -322,7 +322,8 @@ async def restore_cluster(
     if request.force:  # else the node would open its session with the original, at its old address
         own = state.nodes[node]
         own = replace(own, facts=replace(own.facts, address=reach.advertise, port=reach.port))
-        state = replace(state, tables={**state.tables, Table.NODE: {**state.nodes, node: own}})
+        nodes = {**state.rows(Table.NODE), node: own}
+        state = replace(state, tables={**state.tables, Table.NODE: nodes})
 
     def lay_down() -> Credentials:
         vault.adopt_key(backup.key)
