@@ -271,7 +271,7 @@ async def test_a_manager_whose_log_is_gone_says_so_and_begins_anew() -> None:
 @pytest.mark.costly
 async def test_every_manager_changes_the_key_of_its_log_also_one_that_was_away() -> None:
     def keys(host: Host) -> set[str]:
-        return {path.name for path in (host.state_dir / "identity").glob("log-*.key")}
+        return {path.name for path in (host.state_dir / "identity").glob("log-[0-9]*.key")}
 
     async with swarm(3, 0) as s:
         h1, h2, h3 = s.hosts
