@@ -289,6 +289,8 @@ def adopt(view: View, draft: Draft, name: str, node: NodeId, new_name: str) -> s
     """
     state, storage = view.state, Storage(view)
     levels.require(state, levels.RELEASE_1_1, "commands that adopt copies")
+    if storage.awaits_disks():
+        raise Conflicting("a node that may have a newer copy has not reported yet; try again")
     named = [
         (at, one)
         for at, one in storage.leftovers

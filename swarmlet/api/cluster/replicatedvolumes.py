@@ -286,7 +286,6 @@ async def promote(call: Call) -> Answer:
 
 async def adopt(call: Call) -> None:
     name, new_name = _name(call), call.request.query.text("name")
-    await _wait_while(call, _awaits_disks, DISKS_SECONDS)
     request = partial(volumerequests.adopt, name=name, node=_node(call), new_name=new_name)
     await call.control.change(request)
 
