@@ -293,9 +293,7 @@ def backup_access(app: App, name: str) -> None:
     swarmlet fleet backup-access shop07
     """
     if (access := app.client.get(f"{PATH}/sites/{name}/backup-access")["Access"]) is None:
-        raise Failure(
-            f"site {name} has shared no backups; see `swarmlet backup schedule --share-with-hub`"
-        )
+        raise Failure(f"site {name} has shared no backups; its schedule needs --share-with-hub")
     emit(json.dumps(access))
 
 
