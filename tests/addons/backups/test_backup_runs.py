@@ -32,12 +32,15 @@ from swarmlet.model.backups import BackupRequest
 from tests.addons.backups.servers import PROGRAMS, needs_rclone, served
 from tests.addons.backups.test_backup_archives import files_in, tar_of
 
-pytestmark = pytest.mark.skipif(shutil.which("restic") is None, reason="needs restic")
+pytestmark = [
+    pytest.mark.level5,
+    pytest.mark.skipif(shutil.which("restic") is None, reason="needs restic"),
+]
 
 OPENSSH = PROGRAMS.parents[1] / "ssh/usr/bin"
 
 
-@pytest.fixture(params=["debian", pytest.param("newest", marks=needs_rclone)])
+@pytest.fixture(params=["debian", pytest.param("newest", marks=[needs_rclone, pytest.mark.costly])])
 def version(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     if request.param == "newest":
         monkeypatch.setenv("PATH", str(PROGRAMS), prepend=":")
@@ -194,6 +197,7 @@ def test_what_a_verification_finds_is_repaired_by_a_run_that_reads_nothing(
     assert site.ask("verify")["Rows"][1]["Result"] == "saved, 1 entries"
 
 
+@pytest.mark.costly
 def test_small_changes_in_many_files_store_little(folder: Path) -> None:
     def size() -> int:
         return sum(one.stat().st_size for one in folder.rglob("*") if one.is_file())
