@@ -64,6 +64,7 @@ STATE_ENTRIES = (
     *("agent.db", "agent.db-wal", "agent.db-shm", "agent.db-journal", "agent.db.damaged"),
     *("images", "volumes", "containers", "local", "build", "machines", "modules", "port-holders"),
     *("superseded-by", "replicated", "packages", "gitops", "adopted.json", "adopted.json.lock"),
+    "rehearsal",
 )
 RUN_ENTRIES = (
     *("swarmlet.sock", "cri.sock", "zygote.sock", "zygote.lock", "zygote.log", "containers"),
