@@ -358,8 +358,8 @@ class FakeNode:
     ) -> trio.abc.HalfCloseableStream:
         await trio.lowlevel.checkpoint()
         target = H1 if node is None else node
-        if target in self._fake.unreachable:
-            raise Unavailable(f"node {NAMES[target]} cannot be reached")
+        if target in self._fake.unreachable or target not in NAMES:  # that of a simulated world
+            raise Unavailable(f"node {NAMES.get(target, target)} cannot be reached")
         mine, theirs = trio.testing.memory_stream_pair()
         if target in self._fake.silent:
             self._fake.unserved.append(theirs)

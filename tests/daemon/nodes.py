@@ -36,6 +36,7 @@ async def founder(folder: Path, advertise: str = "127.0.0.1", listen: str = "") 
         overrides=Mock(),
         network=network,
         boundary=NO_FILES,
+        local=Mock(),
         respond=Mock(),
         rng=random.Random(0),
     )

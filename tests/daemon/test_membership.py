@@ -40,7 +40,8 @@ def node_without_session(**given: Any) -> Mock:
 async def changing_role(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Any]:
     monkeypatch.setattr(membership, "Node", node_without_session)
     monkeypatch.setattr(membership, "removed_text", lambda *_: "")
-    names = ("boundary", "images", "supervisor", "executor", "overrides", "network", "respond")
+    names = ("boundary", "images", "supervisor", "executor", "overrides", "network")
+    names += "local", "respond"
     async with trio.open_nursery() as nursery:
         settings = Settings(state_dir=folder, run_dir=folder)
         parts = {name: Mock() for name in names}

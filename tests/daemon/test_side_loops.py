@@ -19,12 +19,14 @@ from overlay.netlink import PROTOCOL
 from overlay.reconciler import NOTICES_AGAIN_SECONDS
 from swarmlet.agent import images as copies
 from swarmlet.agent.agent import Agent
-from swarmlet.daemon import daemon
+from swarmlet.cluster.session import ImageView
+from swarmlet.daemon import components, daemon
 from swarmlet.daemon.node import Node
 from swarmlet.engine import monitor as loops
 from swarmlet.network import ipv6proxy
 from swarmlet.network.encryption import Encryption
 from swarmlet.util.boundary import LOOP_PAUSE, Boundary
+from swarmlet.util.waiting import Notifier
 from tests.network.test_controller import SLOW, slow_host
 from tests.network.test_ipv6proxy import PORT, topology
 
@@ -157,7 +159,7 @@ async def test_storing_the_assignment(
 async def test_one_image_keeps_no_other_from_being_copied(
     autojump_clock: MockClock, broken: AsyncMock, boundary: Boundary
 ) -> None:
-    views = [Mock(digest=digest, is_pushed=False) for digest in "ab"]
+    views = [ImageView(digest=digest, is_copy=True) for digest in "ab"]
     images = Mock(has_copy=lambda _: False, copy=broken, wait_assigned=trio.sleep_forever)
     with trio.move_on_after(2.5 * copies.TIMEOUT):
         await copies.keep_copies(images, lambda: views, boundary)
@@ -165,13 +167,30 @@ async def test_one_image_keeps_no_other_from_being_copied(
 
 
 async def test_following_the_address(
-    autojump_clock: MockClock, broken: AsyncMock, boundary: Boundary, tmp_path
+    autojump_clock: MockClock, broken: AsyncMock, boundary: Boundary, monkeypatch
 ) -> None:
-    node = Mock(_boundary=boundary, manager=None, _serve_when_possible=idle, _follow_address=broken)
-    node._run_dir = tmp_path
+    node = Mock(boundary=boundary, manager=None, _serve_when_possible=idle, _follow_address=broken)
+    monkeypatch.setattr("swarmlet.daemon.node.run_components", idle)
     node._see_to_log = AsyncMock()
     node.renewer = node._roots = node.agent = node.calls = Mock(run=idle)
     await for_a_while(lambda: Node.run(node, must_listen=False))
+    assert broken.call_count == 3
+
+
+async def test_a_component_runs_once_it_is_wanted_and_begins_again_after_a_fault(
+    autojump_clock: MockClock, broken: AsyncMock, boundary: Boundary, monkeypatch
+) -> None:
+    node = Mock(boundary=boundary, changed=Notifier(), is_on=False)
+    one = components.Component("one", components.NODE, lambda node: node.is_on, broken)
+    monkeypatch.setattr(components, "COMPONENTS", (one,))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(components.run_components, node, components.NODE)
+        await for_a_while(idle)
+        assert broken.call_count == 0
+        node.is_on = True
+        node.changed.ring()
+        await for_a_while(idle)
+        nursery.cancel_scope.cancel()
     assert broken.call_count == 3
 
 

@@ -214,7 +214,7 @@ async def test_a_named_device_goes_when_a_client_that_saw_it_leaves_it_out(node:
 
 
 async def test_the_wording_outlasts_scaling_and_comes_back_with_a_rollback(node: Leader) -> None:
-    await create(node, "service", ODD)
+    await create(node, "service", ODD | {"Labels": {"swarmlet.share-volumes": "true"}})
     first = (await shown(node))["Spec"]
     for replicas, query in (2, ""), (3, "autoscaled=1"):
         mode = {"Mode": {"Replicated": {"Replicas": replicas}}}
