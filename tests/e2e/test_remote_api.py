@@ -51,7 +51,7 @@ PROFILES = [
 SERVICE: list[tuple[str, Any, str]] = [
     ("Hostname", "{{.No}}", "hostname: '{{.No}}'"),
     ("Hostname", "a" * 70, "Hostname"),
-    ("Env", ["A={{.No}}"], "env: 'A={{.No}}'"),
+    ("Env", ["A={{.No}}"], "env A: its template"),
     ("Command", ["a\0b"], "Command[0]"),
     ("Dir", "/a\0b", "Dir"),
     ("User", "a\nb", "User"),
