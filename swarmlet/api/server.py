@@ -96,7 +96,6 @@ LATE_ROUTES = (
     routes_of_swarm,
     routes_of_monitoring,
     routes_of_users,
-    routes_of_users,
     routes_of_alerts,
     routes_of_upgrades,
     routes_of_fleets,

@@ -6,6 +6,7 @@ import copy
 import json
 import re
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
@@ -13,15 +14,7 @@ from hypothesis import given, settings
 from swarmlet.api.cluster.redaction import MASK, redact, redact_event
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.api.http.call import Route
-from swarmlet.api.http.rights import (
-    ROLES,
-    SECRET_FLAGS,
-    SELF_SERVICE,
-    SITE_API,
-    SITE_CONNECT,
-    WITHOUT_SIGN_IN,
-    Right,
-)
+from swarmlet.api.http.rights import SITE_API, VIEWER, Right
 from swarmlet.api.http.router import Router
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
 from swarmlet.api.users.operators import scaled_or_restarted
@@ -34,6 +27,8 @@ from tests.api.test_convert import services
 from tests.specs import documents
 
 ROUTES = (*EARLY_ROUTES, *(route for load in LATE_ROUTES for route in load()))
+OPEN_ROUTES = Path(__file__).with_name("routes.txt")
+WITHOUT_SIGN_IN = "POST /swarmlet/invitations/accept"
 SECRET = "hunter2"
 CONTAINER = {
     "Image": "app:1",
@@ -76,7 +71,7 @@ async def site(api):
     return Gated(api)
 
 
-async def test_every_route_with_every_role(api):
+async def test_every_route_with_every_role(api, request):
     """Through the gate and the router. Handlers are replaced, so that none has an effect."""
 
     async def reached(call):
@@ -85,7 +80,7 @@ async def test_every_route_with_every_role(api):
     site = Gated(api)
     tokens = {role: await site.add(role, role) for role in ("viewer", "operator", "admin")}
     routes = (*ROUTES, Route("GET", "/added/later", reached, Right.READ))
-    stubs = [Route(route.method, route.pattern, reached, route.right) for route in routes]
+    stubs = [replace(route, handler=reached) for route in routes]
     api.fake.routers = {node: Router(api.fake.nodes[node], stubs) for node in (H1, H2)}
     site, allowed = Gated(api), {}
     for role, token in {"nobody": "x", **tokens}.items():
@@ -101,11 +96,15 @@ async def test_every_route_with_every_role(api):
                 assert re.match("this needs the role (operator|admin); ", reply.message)
     assert allowed["nobody"] == {WITHOUT_SIGN_IN}
     assert allowed["admin"] == {f"{route.method} {route.pattern}" for route in routes}
-    assert allowed["operator"] == {*ROLES, WITHOUT_SIGN_IN}
-    assert {*SELF_SERVICE, *SECRET_FLAGS} <= allowed["admin"]
+    # Opening a route to more users is a decision, so the list is kept and its changes reviewed.
+    opened = sorted(allowed["operator"], key=lambda name: name.split()[::-1])
+    text = "".join(f"{'viewer' if n in allowed['viewer'] else 'operator':9}{n}\n" for n in opened)
+    if request.config.getoption("--rewrite"):
+        OPEN_ROUTES.write_text(text)
+    assert text == OPEN_ROUTES.read_text(), "review the change, and run with --rewrite"
     assert allowed["operator"] - allowed["viewer"] >= {"POST /services/{id}/update"}
     changes = {name for name in allowed["viewer"] if not name.startswith("GET ")}
-    to_sites = {name for name in changes if name.endswith((SITE_API, SITE_CONNECT))}  # they decide
+    to_sites = {name for name in changes if name.endswith((SITE_API, "/connect"))}  # they decide
     assert changes - to_sites == {WITHOUT_SIGN_IN}
     gives_secrets = re.compile(
         r"/(archive|export|changes|contents|top|get|attach|exec|build|bundle|attestations|users)\b"
@@ -127,7 +126,7 @@ async def test_viewers_and_operators_see_no_secret_anywhere(site):
     token, answered = await site.add("otto", "operator"), set()
     for route in ROUTES:
         waits = route.pattern in ("/events", "/swarmlet/watch") or "stats" in route.pattern
-        if route.method == "GET" and f"GET {route.pattern}" in ROLES and not waits:
+        if route.method == "GET" and route.access.role == VIEWER.role and not waits:
             for name in ("web", task.id):
                 reply = await site.ask(token, "GET", path_of(route, name), node=H1)
                 assert not re.search(rb"hunter2|aHVudGVy|SWL1", reply.text), route.pattern

@@ -9,8 +9,9 @@ from functools import partial
 import pytest
 import trio
 
-from swarmlet.api.http.rights import ROLES
+from swarmlet.model.users import UserRole
 from tests.addons.gitops import gitserver
+from tests.api.test_roles import ROUTES
 from tests.e2e.cluster import Swarm, a_few_at_once, swarm
 from tests.e2e.test_alerts import Receiver
 from tests.e2e.test_fleet import start
@@ -101,7 +102,10 @@ async def test_no_failure_shows_an_argument_or_a_value(tmp_path, nursery):
         # Only an admin sees what a check has printed.
         ids = (await shop("swarmlet ps -aq --no-trunc")).split()
         assert f"{MARK} {MARK}\\n" in await shop(f"swarmlet inspect {' '.join(ids)}")
-        paths = {route[4:] for route in ROLES if route.startswith("GET ") and "{" not in route}
+        paths = {
+            r.pattern for r in ROUTES if r.method == "GET" and r.access.role is UserRole.VIEWER
+        }
+        paths = {path for path in paths if "{" not in path}
         paths -= {"/events", "/swarmlet/watch", "/swarmlet/stats"}
         paths |= {f"/containers/{id_}/json" for id_ in ids} | {"/containers/json?all=1"}
         events = f"/events?since=1&until={int(time.time())}"

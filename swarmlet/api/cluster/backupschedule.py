@@ -19,7 +19,7 @@ from typing import Any
 from swarmlet.api.cluster.lookup import find_node
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.docker.times import nanoseconds, timestamp
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, json_response
@@ -239,7 +239,7 @@ async def record_result(call: Call) -> Answer:
 _PATH = "/swarmlet/backup/schedule"
 
 ROUTES = (
-    Route("GET", _PATH, inspect, Right.MANAGE),
+    Route("GET", _PATH, inspect, Right.MANAGE, VIEWER),
     Route("PUT", _PATH, put, Right.MANAGE),
     Route("DELETE", _PATH, remove, Right.MANAGE),
     Route("POST", f"{_PATH}/run", request_run, Right.MANAGE),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.convert.task import task_name
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.engine.taskids import dotted, task_of
 from swarmlet.http.exchange import Answer, json_response
 from swarmlet.manager.errors import Ambiguous, NotFound
@@ -147,4 +147,4 @@ def _container_of(view: View, task: Task) -> str:
     return seen.container or (seen.ends[-1].container if seen.ends else "")
 
 
-ROUTES = (Route("GET", "/swarmlet/containers/{id}", where_is, Right.READ),)
+ROUTES = (Route("GET", "/swarmlet/containers/{id}", where_is, Right.READ, VIEWER),)

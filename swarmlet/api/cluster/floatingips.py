@@ -18,7 +18,7 @@ from swarmlet.api.backend import FloatingIpState
 from swarmlet.api.cluster.gossip import gossip_state_of
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_response
@@ -126,9 +126,9 @@ async def _probe_from(call: Call, node: NodeId, address: str) -> bool | None:
 
 
 ROUTES = (
-    Route("GET", _PATH, list_all, Right.NODE),
+    Route("GET", _PATH, list_all, Right.NODE, VIEWER),
     Route("POST", _PATH, Once(add, 201, lambda address: {"Address": address}), Right.MANAGE),
-    Route("GET", f"{_PATH}/{{address}}", inspect, Right.NODE),
+    Route("GET", f"{_PATH}/{{address}}", inspect, Right.NODE, VIEWER),
     Route("DELETE", f"{_PATH}/{{address}}", Once(remove, 204), Right.MANAGE),
     Route("GET", f"{_PATH}/{{address}}/probe", probe, Right.NODE),
 )

@@ -14,7 +14,7 @@ from typing import Any
 
 from swarmlet.api.backend import GossipState, LocalState, Member, MemberNews, UserNews
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, Send, Streamed, json_response
@@ -116,9 +116,9 @@ def _write_news(news: MemberNews | UserNews) -> dict[str, Any]:
 
 
 ROUTES = (
-    Route("GET", "/swarmlet/members", list_members, Right.NODE),
-    Route("GET", "/swarmlet/gossip", show_gossip, Right.NODE),
-    Route("GET", "/swarmlet/gossip/settings", show_settings, Right.NODE),
+    Route("GET", "/swarmlet/members", list_members, Right.NODE, VIEWER),
+    Route("GET", "/swarmlet/gossip", show_gossip, Right.NODE, VIEWER),
+    Route("GET", "/swarmlet/gossip/settings", show_settings, Right.NODE, VIEWER),
     Route("GET", "/swarmlet/monitor", monitor, Right.NODE),
     Route("POST", "/swarmlet/broadcast", broadcast, Right.NODE),
 )

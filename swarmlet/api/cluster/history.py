@@ -6,7 +6,7 @@ from typing import Any
 
 from swarmlet.api.cluster.lookup import find_service
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.cluster.state import ClusterState
 from swarmlet.docker.times import timestamp
 from swarmlet.http.exchange import Answer, ApiError, json_list_response
@@ -55,4 +55,4 @@ def _write(entry: HistoryEntry) -> dict[str, Any]:
     }
 
 
-ROUTES = (Route("GET", "/swarmlet/history", list_history, Right.MANAGE),)
+ROUTES = (Route("GET", "/swarmlet/history", list_history, Right.MANAGE, VIEWER),)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from swarmlet.api.backend import write_nodes
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_response
 from swarmlet.images.manifest import BLOB_BYTES_MAX
@@ -71,8 +71,8 @@ def _role_of(call: Call) -> Role:
 PUT, REMOVE = Once(put_tag, 204, idempotent=True), Once(remove_tags, 204, idempotent=True)
 
 ROUTES = (
-    Route("GET", "/swarmlet/registry", list_tags, Right.READ),
-    Route("GET", "/swarmlet/registry/{name...}", list_tags, Right.READ),
+    Route("GET", "/swarmlet/registry", list_tags, Right.READ, VIEWER),
+    Route("GET", "/swarmlet/registry/{name...}", list_tags, Right.READ, VIEWER),
     Route("PUT", "/swarmlet/registry/{name...}", PUT, Right.OWN),
     Route("DELETE", "/swarmlet/registry/{name...}", REMOVE, Right.OWN),
 )

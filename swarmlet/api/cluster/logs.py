@@ -35,7 +35,7 @@ from swarmlet.api.containers.logoptions import (
 from swarmlet.api.containers.queries import read_task
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.http.call import Call, OnAnyManager, Route
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.cluster.state import ClusterState
 from swarmlet.docker.multiplexing import (
     CONTAINER,
@@ -459,6 +459,6 @@ def _answer(call: Call, service: Service | None, tasks: list[Task], *, of: str =
 
 ROUTES = (
     # What tasks write is as secret as their environment.
-    Route("GET", "/services/{id}/logs", OnAnyManager(service_logs), Right.MANAGE),
-    Route("GET", "/tasks/{id}/logs", OnAnyManager(logs_of_task), Right.MANAGE),
+    Route("GET", "/services/{id}/logs", OnAnyManager(service_logs), Right.MANAGE, VIEWER),
+    Route("GET", "/tasks/{id}/logs", OnAnyManager(logs_of_task), Right.MANAGE, VIEWER),
 )

@@ -18,7 +18,7 @@ from swarmlet.api.http.filters import (
     parse_filters,
 )
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import OPERATOR, VIEWER, Right
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.http.exchange import (
     Answer,
@@ -101,8 +101,8 @@ def _matches(node: Node, filters: Filters) -> bool:
 
 
 ROUTES = (
-    Route("GET", "/nodes", list_nodes, Right.READ),
-    Route("GET", "/nodes/{id}", inspect_node, Right.READ),
-    Route("POST", "/nodes/{id}/update", Once(update_node), Right.MANAGE),
+    Route("GET", "/nodes", list_nodes, Right.READ, VIEWER),
+    Route("GET", "/nodes/{id}", inspect_node, Right.READ, VIEWER),
+    Route("POST", "/nodes/{id}/update", Once(update_node), Right.MANAGE, OPERATOR),
     Route("DELETE", "/nodes/{id}", Once(remove_node), Right.MANAGE),
 )

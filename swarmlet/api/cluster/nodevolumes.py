@@ -24,7 +24,7 @@ from swarmlet.api.host import volumes as local
 from swarmlet.api.http.call import Call, Handler, Route
 from swarmlet.api.http.filters import parse_filters
 from swarmlet.api.http.forwarding import forward, look_at_leader
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.cluster.state import ClusterState
 from swarmlet.docker.times import parse_timestamp
 from swarmlet.fields.errors import SpecError
@@ -262,8 +262,8 @@ _CONTENTS, _ADOPT = "/swarmlet/volumes/{}/contents", "/swarmlet/volumes/{}/adopt
 _PATH = "/swarmlet/nodes/{node}/volumes/{name}"
 
 ROUTES = (
-    Route("GET", "/swarmlet/nodes/volumes", list_all, Right.RELAY),
-    Route("GET", _PATH, on_node(local.inspect_volume, _VOLUME), Right.RELAY),
+    Route("GET", "/swarmlet/nodes/volumes", list_all, Right.RELAY, VIEWER),
+    Route("GET", _PATH, on_node(local.inspect_volume, _VOLUME), Right.RELAY, VIEWER),
     Route("DELETE", _PATH, on_node(local.remove_volume, _VOLUME), Right.RELAY),
     Route("GET", f"{_PATH}/archive", on_node(local.send_volume, _ARCHIVE), Right.RELAY),
     Route("PUT", f"{_PATH}/archive", on_node(local.receive_volume, _ARCHIVE), Right.RELAY),

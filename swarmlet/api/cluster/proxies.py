@@ -17,6 +17,7 @@ from __future__ import annotations
 import dataclasses
 import ssl
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -25,7 +26,7 @@ import trio
 from swarmlet.api.cluster.lookup import find_service
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
@@ -244,12 +245,12 @@ async def scale_function(call: Call) -> Answer:
 ROUTES = (
     Route("POST", _PATH, Once(enable, 204), Right.MANAGE),
     Route("DELETE", _PATH, Once(disable, 204), Right.MANAGE),
-    Route("GET", _PATH, inspect, Right.MANAGE),
+    Route("GET", _PATH, inspect, Right.MANAGE, VIEWER),
     Route("GET", f"{_PATH}/state", state, Right.NODE),
-    Route("GET", "/swarmlet/ingress/ca", root_certificate, Right.MANAGE),
+    Route("GET", "/swarmlet/ingress/ca", root_certificate, Right.MANAGE, VIEWER),
     Route("POST", "/swarmlet/ingress/ca/rotate", Once(rotate_root, 204), Right.MANAGE),
     Route("POST", "/swarmlet/ingress/ca/finish", Once(finish_rotation, 204), Right.MANAGE),
-    Route("GET", "/swarmlet/routes", routes, Right.HOST),
+    Route("GET", "/swarmlet/routes", routes, Right.HOST, replace(VIEWER, secret_flag="secrets")),
     Route("POST", "/swarmlet/routes/follow", follow, Right.HOST),
     Route("POST", "/swarmlet/functions/{id}/scale", scale_function, Right.OWN),
 )

@@ -17,7 +17,7 @@ import trio
 
 from swarmlet.api.backend import RestoreRequest
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.api.raftstate import RaftState
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import (
@@ -101,8 +101,8 @@ async def recover(call: Call) -> Answer:
 
 ROUTES = (
     # Public, because the recovered swarm takes the old leader that asks for a worker.
-    Route("GET", "/swarmlet/epoch", inspect_epoch, Right.PUBLIC),
-    Route("GET", "/swarmlet/raft", inspect_raft, Right.NODE),
+    Route("GET", "/swarmlet/epoch", inspect_epoch, Right.PUBLIC, VIEWER),
+    Route("GET", "/swarmlet/raft", inspect_raft, Right.NODE, VIEWER),
     Route("GET", "/swarmlet/raft/key", hand_out_key, Right.NODE),
     Route("GET", "/swarmlet/recovery", survey, Right.HOST),
     Route("POST", "/swarmlet/recovery", recover, Right.HOST),

@@ -28,7 +28,7 @@ from swarmlet.api.cluster.mountchecks import plain_holders
 from swarmlet.api.convert.volume import write_replicated
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
@@ -309,9 +309,9 @@ CREATE, REMOVE = Once(create, 201, lambda name: {"Name": name, "Warnings": None}
 ADOPT = Once(adopt, 201, lambda name: {"Name": name})
 
 ROUTES = (
-    Route("GET", PATH, list_all, Right.READ),
+    Route("GET", PATH, list_all, Right.READ, VIEWER),
     Route("POST", PATH, CREATE, Right.MANAGE),
-    Route("GET", f"{PATH}/{{name}}", inspect, Right.READ),
+    Route("GET", f"{PATH}/{{name}}", inspect, Right.READ, VIEWER),
     Route("DELETE", f"{PATH}/{{name}}", REMOVE, Right.MANAGE),
     Route("POST", f"{PATH}/{{name}}/update", update, Right.MANAGE),
     Route("POST", f"{PATH}/{{name}}/move", move, Right.MANAGE),

@@ -13,7 +13,7 @@ from swarmlet.api.cluster.lookup import error_of, find_named
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.filters import Filters, matches_swarm_labels, parse_filters
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
@@ -47,9 +47,9 @@ class Resource[R](abc.ABC):
         create = Once(self._create, 201, lambda id_: {"ID": id_})
         update = Once(self._update, may_skip=True)
         return (
-            Route("GET", path, self._list, Right.READ),
+            Route("GET", path, self._list, Right.READ, VIEWER),
             Route("POST", f"{path}/create", create, Right.MANAGE),
-            Route("GET", f"{path}/{{id}}", self._inspect, Right.READ),
+            Route("GET", f"{path}/{{id}}", self._inspect, Right.READ, VIEWER),
             Route("POST", f"{path}/{{id}}/update", update, Right.MANAGE),
             Route("DELETE", f"{path}/{{id}}", Once(self._remove, 204), Right.MANAGE),
         )

@@ -15,7 +15,7 @@ import trio
 from swarmlet.agent.templates import check_content
 from swarmlet.api.cluster.resources import Resource
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.docker.wellknown import CONTENT_BYTES_MAX
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
@@ -101,5 +101,5 @@ async def certificates(call: Call) -> Answer:
 ROUTES = (
     *Payloads(Secret).routes(),
     *Payloads(Config).routes(),
-    Route("GET", "/swarmlet/certificates", certificates, Right.MANAGE),
+    Route("GET", "/swarmlet/certificates", certificates, Right.MANAGE, VIEWER),
 )

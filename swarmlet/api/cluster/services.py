@@ -36,7 +36,7 @@ from swarmlet.api.http.filters import (
     parse_filters,
 )
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import OPERATOR, VIEWER, Right
 from swarmlet.cluster.state import by_service
 from swarmlet.docker.placement import spread_faults
 from swarmlet.docker.times import timestamp
@@ -498,19 +498,20 @@ def _matches(service: Service, filters: Filters) -> bool:
 
 
 ROUTES = (
-    Route("GET", "/services", list_services, Right.READ),
+    Route("GET", "/services", list_services, Right.READ, VIEWER),
     Route(
         "POST",
         "/services/create",
         Once(create_service, 201, lambda id_: {"ID": id_, "Warnings": None}),
         Right.MANAGE,
     ),
-    Route("GET", "/services/{id}", inspect_service, Right.READ),
+    Route("GET", "/services/{id}", inspect_service, Right.READ, VIEWER),
     Route(
         "POST",
         "/services/{id}/update",
         Once(update_service, 200, lambda _: {"Warnings": None}, may_skip=True),
         Right.MANAGE,
+        OPERATOR,
     ),
     Route("DELETE", "/services/{id}", Once(remove_service), Right.MANAGE),
 )

@@ -24,7 +24,7 @@ from swarmlet.api.convert.network import write_network_spec
 from swarmlet.api.convert.service import write_service_spec
 from swarmlet.api.http.call import Call, Handler, Route
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import OPERATOR, VIEWER, Right
 from swarmlet.cluster.state import Draft
 from swarmlet.docker.times import nanoseconds, timestamp
 from swarmlet.fields.errors import SpecError
@@ -358,14 +358,14 @@ _STACK = "/swarmlet/stacks/{name}"
 _REVISION = f"{_STACK}/revisions/{{number}}"
 
 ROUTES = (
-    Route("GET", "/swarmlet/stacks", list_stacks, Right.MANAGE),
-    Route("GET", _STACK, inspect, Right.MANAGE),
+    Route("GET", "/swarmlet/stacks", list_stacks, Right.MANAGE, VIEWER),
+    Route("GET", _STACK, inspect, Right.MANAGE, VIEWER),
     Route("DELETE", _STACK, Once(remove, 200, lambda made: {"Followed": bool(made)}), Right.MANAGE),
     Route("POST", f"{_STACK}/revisions", _numbered(begin), Right.MANAGE),
-    Route("GET", _REVISION, inspect_revision, Right.MANAGE),
+    Route("GET", _REVISION, inspect_revision, Right.MANAGE, VIEWER),
     Route("POST", f"{_REVISION}/heartbeat", heartbeat, Right.MANAGE),
     Route("POST", f"{_REVISION}/finish", _numbered(finish), Right.MANAGE),
-    Route("POST", f"{_STACK}/rollback", _numbered(roll_back), Right.MANAGE),
+    Route("POST", f"{_STACK}/rollback", _numbered(roll_back), Right.MANAGE, OPERATOR),
     Route("PUT", f"{_STACK}/follow", Once(follow), Right.MANAGE),
     Route("DELETE", f"{_STACK}/follow", Once(unfollow, 204), Right.MANAGE),
     Route("POST", f"{_STACK}/follow/amend", Once(amend), Right.MANAGE),

@@ -19,7 +19,7 @@ from swarmlet.api.cluster.redaction import mask_cluster
 from swarmlet.api.convert.swarm import read_cluster_spec, write_cluster
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_response
@@ -177,7 +177,7 @@ ROUTES = (
     Route("GET", "/swarm", inspect_swarm, Right.MANAGE),
     Route("GET", "/swarm/unlockkey", unlock_key, Right.MANAGE),
     Route("POST", "/swarm/update", Once(update_swarm), Right.MANAGE),
-    Route("GET", "/swarmlet/cluster", inspect_cluster, Right.READ),
+    Route("GET", "/swarmlet/cluster", inspect_cluster, Right.READ, VIEWER),
     Route("GET", "/swarmlet/recovery-key", inspect_recovery_key, Right.MANAGE),
     Route("PUT", "/swarmlet/recovery-key", Once(keep_recovery_key, 204), Right.MANAGE),
     Route("DELETE", "/swarmlet/recovery-key", Once(forget_hub, 204), Right.MANAGE),

@@ -26,7 +26,7 @@ from swarmlet.api.http.filters import (
     parse_filters,
     wants_true,
 )
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.cluster.state import ClusterState, by_service
 from swarmlet.engine.taskids import task_of
 from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
@@ -257,6 +257,6 @@ def _has_labels(task: Task, filters: Filters, state: ClusterState) -> bool:
 
 
 ROUTES = (
-    Route("GET", "/tasks", list_tasks, Right.READ),
-    Route("GET", "/tasks/{id}", inspect_task, Right.READ),
+    Route("GET", "/tasks", list_tasks, Right.READ, VIEWER),
+    Route("GET", "/tasks/{id}", inspect_task, Right.READ, VIEWER),
 )

@@ -16,7 +16,7 @@ from typing import Any
 from swarmlet.api.cluster.upgradesurvey import survey
 from swarmlet.api.host import installation
 from swarmlet.api.http.call import Call, Handler, Route
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.cluster.state import Draft
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
@@ -157,7 +157,7 @@ async def hold(call: Call) -> Answer:
 
 
 ROUTES = (
-    Route("GET", PATH, inspect, Right.MANAGE),
+    Route("GET", PATH, inspect, Right.MANAGE, VIEWER),
     Route("POST", PATH, start, Right.MANAGE),
     Route("PUT", f"{PATH}/packages/{{digest}}", installation.receive_package, Right.MANAGE),
     Route("POST", f"{PATH}/rollback", _changing(upgrades.roll_back), Right.MANAGE),

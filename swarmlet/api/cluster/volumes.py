@@ -14,7 +14,7 @@ from typing import Any
 from swarmlet.api.cluster.lookup import find_service
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.manager import volumeconversions, volumemoves
 from swarmlet.manager.bindings import WAITS, Bindings, bound_replicas
@@ -52,7 +52,7 @@ async def list_needed(call: Call) -> Answer:
     return json_response({"Patterns": sorted(patterns), "Services": sorted(names)})
 
 
-ROUTES = (Route("GET", "/swarmlet/volumes", list_needed, Right.READ),)
+ROUTES = (Route("GET", "/swarmlet/volumes", list_needed, Right.READ, VIEWER),)
 
 
 # /swarmlet/bindings: which nodes have the volumes of replicas, and giving that data up.
@@ -149,7 +149,7 @@ def _write(binding: Binding) -> dict[str, Any]:
 
 
 BINDING_ROUTES = (
-    Route("GET", "/swarmlet/bindings", list_bindings, Right.READ),
+    Route("GET", "/swarmlet/bindings", list_bindings, Right.READ, VIEWER),
     Route("POST", "/swarmlet/volume-moves/{step}", move_volume, Right.MANAGE),
     Route(
         "POST",

@@ -8,7 +8,7 @@ lost, and the leader keeps nothing for a client.
 from __future__ import annotations
 
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.http.exchange import Answer, ApiError, json_response
 from swarmlet.model import Table
 
@@ -31,4 +31,4 @@ async def watch(call: Call) -> Answer:
     return json_response({"Cursor": await call.control.watch(tables, since, seconds)})
 
 
-ROUTES = (Route("GET", "/swarmlet/watch", watch, Right.READ),)
+ROUTES = (Route("GET", "/swarmlet/watch", watch, Right.READ, VIEWER),)

@@ -19,7 +19,7 @@ from swarmlet.api.convert.hostconfigspelling import with_empty_as_sent
 from swarmlet.api.convert.vms import discarded_in_machine
 from swarmlet.api.host.images import read_asked_platform
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import OPERATOR, Right
 from swarmlet.engine.errors import NoSuch, not_running
 from swarmlet.engine.images import choose_image, platform_notices
 from swarmlet.engine.logoptions import SCHEMES
@@ -294,7 +294,7 @@ ROUTES = (
     Route("POST", "/containers/create", create_container, Right.NODE),
     Route("POST", "/containers/{id}/start", on_any_node(start_container), Right.NODE),
     Route("POST", "/containers/{id}/stop", on_any_node(stop_container), Right.NODE),
-    Route("POST", "/containers/{id}/restart", on_any_node(restart_container), Right.NODE),
+    Route("POST", "/containers/{id}/restart", on_any_node(restart_container), Right.NODE, OPERATOR),
     Route("POST", "/containers/{id}/kill", on_any_node(kill_container), Right.NODE),
     Route("POST", "/containers/{id}/pause", on_any_node(pause_container), Right.NODE),
     Route("POST", "/containers/{id}/unpause", on_any_node(unpause_container), Right.NODE),

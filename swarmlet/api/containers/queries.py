@@ -25,7 +25,7 @@ from swarmlet.api.http.filters import (
     wants_true,
     with_pattern,
 )
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.engine.errors import NoSuch
 from swarmlet.engine.networks.ports import parse_exposed
 from swarmlet.engine.records import BUILT_IN_IDS
@@ -506,8 +506,8 @@ def _has_one_of(ports: list[str], wanted: tuple[str, ...]) -> bool:
 
 
 ROUTES = (
-    Route("GET", "/containers/json", list_containers, Right.NODE),
-    Route("GET", "/containers/{id...}/json", inspect_as_docker, Right.NODE),
-    Route("GET", "/containers/{id}/logs", on_any_node(container_logs), Right.NODE),
+    Route("GET", "/containers/json", list_containers, Right.NODE, VIEWER),
+    Route("GET", "/containers/{id...}/json", inspect_as_docker, Right.NODE, VIEWER),
+    Route("GET", "/containers/{id}/logs", on_any_node(container_logs), Right.NODE, VIEWER),
     Route("GET", "/swarmlet/logs", bundled_logs, Right.NODE),
 )

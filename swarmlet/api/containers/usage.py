@@ -16,7 +16,7 @@ from swarmlet.api.containers.lookup import containers_in_turns, find_container, 
 from swarmlet.api.containers.queries import listed_ids
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.http.call import Call, Route
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.engine.errors import NoSuch, not_running
 from swarmlet.engine.usage import Reading, sample
 from swarmlet.http.exchange import (
@@ -219,7 +219,7 @@ async def _ask_ps(asked: str, pids: set[int]) -> tuple[list[str], list[list[str]
 
 
 ROUTES = (
-    Route("GET", "/swarmlet/stats", all_stats, Right.NODE),
-    Route("GET", "/containers/{id}/stats", on_any_node(container_stats), Right.NODE),
+    Route("GET", "/swarmlet/stats", all_stats, Right.NODE, VIEWER),
+    Route("GET", "/containers/{id}/stats", on_any_node(container_stats), Right.NODE, VIEWER),
     Route("GET", "/containers/{id}/top", on_any_node(container_top), Right.NODE),
 )

@@ -23,7 +23,7 @@ from swarmlet.api.fleet.progress import orders_of, site_progress
 from swarmlet.api.fleet.records import the_hub
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.docker.times import nanoseconds, timestamp
 from swarmlet.fields.errors import SpecError
@@ -267,8 +267,8 @@ def _write_order(one: FleetRevision) -> dict[str, Any]:
 _STACK = f"{_PATH}/{{name}}"
 ROUTES = (
     Route("GET", "/swarmlet/fleet/orders", orders, Right.MANAGE),
-    Route("GET", _PATH, list_all, Right.MANAGE),
-    Route("GET", _STACK, inspect, Right.MANAGE),
+    Route("GET", _PATH, list_all, Right.MANAGE, VIEWER),
+    Route("GET", _STACK, inspect, Right.MANAGE, VIEWER),
     Route("POST", _STACK, Once(_deploy, 201, lambda made: {"Revision": int(made)}), Right.MANAGE),
     Route("DELETE", _STACK, Once(remove, 204), Right.MANAGE),
     Route("POST", f"{_STACK}/plan", plan, Right.MANAGE),

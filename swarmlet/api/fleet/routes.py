@@ -33,7 +33,7 @@ from swarmlet.api.fleet.conditions import write_site, write_sites
 from swarmlet.api.fleet.records import credentials_of, fleet_of, the_hub, the_site
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.cluster.state import Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
@@ -219,14 +219,14 @@ async def set_access(call: Call) -> None:
 
 
 ROUTES = (
-    Route("GET", _PATH, inspect, Right.MANAGE),
+    Route("GET", _PATH, inspect, Right.MANAGE, VIEWER),
     Route("POST", f"{_PATH}/init", Once(init, 204), Right.MANAGE),
     Route("POST", f"{_PATH}/join", Once(join, 204), Right.MANAGE),
     Route("POST", f"{_PATH}/access", Once(set_access, 204), Right.MANAGE),
     Route("POST", f"{_PATH}/leave", Once(leave, 200, lambda _: {"Warnings": []}), Right.MANAGE),
     Route("GET", f"{_PATH}/credentials", credentials, Right.RELAY),
-    Route("GET", f"{_PATH}/sites", list_sites, Right.MANAGE),
-    Route("GET", f"{_PATH}/sites/{{name}}", inspect_site, Right.MANAGE),
+    Route("GET", f"{_PATH}/sites", list_sites, Right.MANAGE, VIEWER),
+    Route("GET", f"{_PATH}/sites/{{name}}", inspect_site, Right.MANAGE, VIEWER),
     Route("POST", f"{_PATH}/sites/{{name}}/labels", Once(label_site, 204), Right.MANAGE),
     Route("POST", f"{_PATH}/sites/{{name}}/variables", Once(set_variables, 204), Right.MANAGE),
     *tokens.ROUTES,

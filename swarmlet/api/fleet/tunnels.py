@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 from swarmlet.api.fleet import processclient
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.forwarding import ask_over
-from swarmlet.api.http.rights import SITE_API, SITE_CONNECT, SITE_METHODS, Right
+from swarmlet.api.http.rights import SITE_API, VIEWER, Right
 from swarmlet.http.exchange import Answer, ApiError, RawStream, Upgraded
 from swarmlet.http.upstream import Broken, Upstream
 from swarmlet.manager.errors import NotFound, Unavailable
@@ -74,7 +74,9 @@ async def call_api(call: Call) -> Answer:
     return replace(answer, status=status, headers=kept)
 
 
+METHODS = "GET", "POST", "PUT", "DELETE"
+#: The site applies the caller's role to each call.
 ROUTES = (
-    Route("POST", SITE_CONNECT, connect, Right.MANAGE),
-    *(Route(method, SITE_API, call_api, Right.MANAGE) for method in SITE_METHODS),
+    Route("POST", "/swarmlet/fleet/sites/{name}/connect", connect, Right.MANAGE, VIEWER),
+    *(Route(method, SITE_API, call_api, Right.MANAGE, VIEWER) for method in METHODS),
 )

@@ -20,7 +20,7 @@ from swarmlet.api.host.removedtasks import wait_departed
 from swarmlet.api.host.volumes import measured_volumes
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.filters import Filters, wants_true
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.docker.times import timestamp
 from swarmlet.docker.wellknown import KIND
 from swarmlet.engine.errors import LocalError, NoSuch
@@ -208,9 +208,9 @@ async def inspect_plugin(call: Call) -> Answer:
 
 
 ROUTES = (
-    Route("GET", "/plugins", list_plugins, Right.NODE),
+    Route("GET", "/plugins", list_plugins, Right.NODE, VIEWER),
     Route("GET", "/plugins/{name...}/json", inspect_plugin, Right.NODE),
-    Route("GET", "/system/df", disk_usage, Right.NODE),
+    Route("GET", "/system/df", disk_usage, Right.NODE, VIEWER),
     Route("POST", "/containers/prune", prune_containers, Right.NODE),
     Route("POST", "/images/prune", prune_images, Right.NODE),
 )

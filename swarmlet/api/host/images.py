@@ -21,7 +21,7 @@ from swarmlet.api.host.prunefilters import parse_until
 from swarmlet.api.host.removedtasks import wait_departed
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.filters import Filters, matches_labels, parse_filters, wants_true
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import (
@@ -581,11 +581,11 @@ async def find_shared(call: Call) -> Answer:
 
 ROUTES = (
     Route("POST", "/auth", check_login, Right.NODE),
-    Route("GET", "/images/json", list_images, Right.NODE),
+    Route("GET", "/images/json", list_images, Right.NODE, VIEWER),
     Route("POST", "/images/load", load_images, Right.NODE),
     Route("GET", "/images/get", save_images, Right.NODE),
     Route("GET", "/images/{name...}/get", save_image, Right.NODE),
-    Route("GET", "/images/{name...}/json", inspect_image, Right.NODE),
+    Route("GET", "/images/{name...}/json", inspect_image, Right.NODE, VIEWER),
     Route("GET", "/images/{name...}/history", image_history, Right.NODE),
     Route("GET", "/images/{name...}/attestations", list_attestations, Right.NODE),
     Route("POST", "/images/{name...}/tag", tag_image, Right.NODE),

@@ -30,7 +30,7 @@ from swarmlet.api.http.filters import (
     with_pattern,
 )
 from swarmlet.api.http.forwarding import look_at_leader
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.api.http.router import answer_as
 from swarmlet.cluster.session import Kind, NetworkView
 from swarmlet.engine.errors import Forbidden, NoSuch, not_connected
@@ -438,12 +438,12 @@ async def _prune_in_swarm(call: Call) -> tuple[list[str], str]:
 
 
 ROUTES = (
-    Route("GET", "/networks", list_networks, Right.BOTH),
-    Route("GET", "/networks/", list_networks, Right.BOTH),
+    Route("GET", "/networks", list_networks, Right.BOTH, VIEWER),
+    Route("GET", "/networks/", list_networks, Right.BOTH, VIEWER),
     Route("POST", "/networks/create", create_network, Right.BOTH),
     Route("POST", "/networks/prune", prune_networks, Right.BOTH),
     Route("POST", "/networks/{id...}/connect", connect_network, Right.NODE),
     Route("POST", "/networks/{id...}/disconnect", disconnect_network, Right.NODE),
-    Route("GET", "/networks/{id...}", inspect_network, Right.BOTH),
+    Route("GET", "/networks/{id...}", inspect_network, Right.BOTH, VIEWER),
     Route("DELETE", "/networks/{id...}", remove_network, Right.BOTH),
 )

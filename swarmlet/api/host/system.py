@@ -24,7 +24,7 @@ from swarmlet.api.http.filters import (
     parse_filters,
 )
 from swarmlet.api.http.forwarding import look_at_leader
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.api.http.router import API_VERSION, API_VERSION_MIN, DOCKER_VERSION
 from swarmlet.docker.times import timestamp
 from swarmlet.engine.cdifiles import FOLDERS as CDI_FOLDERS
@@ -445,9 +445,9 @@ def _of_system(key: str) -> str:
 
 
 ROUTES = (
-    Route("GET", "/_ping", ping, Right.PUBLIC),
-    Route("GET", "/version", version, Right.PUBLIC),
-    Route("GET", "/info", info, Right.NODE),
-    Route("GET", "/swarmlet/encryption", encryption, Right.NODE),
-    Route("GET", "/events", events, Right.NODE),
+    Route("GET", "/_ping", ping, Right.PUBLIC, VIEWER),
+    Route("GET", "/version", version, Right.PUBLIC, VIEWER),
+    Route("GET", "/info", info, Right.NODE, VIEWER),
+    Route("GET", "/swarmlet/encryption", encryption, Right.NODE, VIEWER),
+    Route("GET", "/events", events, Right.NODE, VIEWER),
 )

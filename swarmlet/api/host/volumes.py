@@ -32,7 +32,7 @@ from swarmlet.api.http.filters import (
     wants_true,
     with_pattern,
 )
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.api.http.router import answer_as
 from swarmlet.docker.times import timestamp
 from swarmlet.engine.errors import Conflict, Invalid, NoSuch
@@ -504,10 +504,10 @@ async def prune_volumes(call: Call) -> Answer:
 
 
 ROUTES = (
-    Route("GET", "/volumes", list_volumes, Right.NODE),
+    Route("GET", "/volumes", list_volumes, Right.NODE, VIEWER),
     Route("POST", "/volumes/create", create_volume, Right.NODE),
     Route("POST", "/volumes/prune", prune_volumes, Right.NODE),
-    Route("GET", "/volumes/{name...}", inspect_any, Right.NODE),
+    Route("GET", "/volumes/{name...}", inspect_any, Right.NODE, VIEWER),
     Route("DELETE", "/volumes/{name}", remove_any, Right.NODE),
     Route("GET", "/swarmlet/volumes/{name}/archive", _on_writer(send_volume), Right.NODE),
     Route("PUT", "/swarmlet/volumes/{name}/archive", _on_writer(receive_volume), Right.NODE),

@@ -12,7 +12,7 @@ import trio
 from swarmlet.api.backend import Control, LocalNode
 from swarmlet.api.containers.exectable import ExecTable
 from swarmlet.api.containers.projects import Projects
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import ADMIN, Access, Right
 from swarmlet.http.exchange import REQUEST_HEADER, Answer, Request
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model.users import UserRole
@@ -101,3 +101,4 @@ class Route:
     pattern: str
     handler: Handler
     right: Right
+    access: Access = ADMIN

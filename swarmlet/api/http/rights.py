@@ -19,9 +19,9 @@ node's to its own socket only, and asks again, with the right of the cluster's h
 Calls come from other nodes over mTLS with a role that is the least of certificate and store.
 They are answered or refused and never handed on: so no call can go in circles.
 
-Before that, authorize() compares the caller's role with the one that ROLES gives the route. A
-route that is not listed there is for admins alone. What viewers and operators are shown is
-redacted (api/users/gate.py), and operators.py there limits what an operator's update changes.
+Before that, authorize() compares the caller's role with the route's Access. A route that names
+none is for admins alone. What viewers and operators are shown is redacted (api/users/gate.py), and
+operators.py there limits what an operator's update changes.
 """
 
 from __future__ import annotations
@@ -71,73 +71,35 @@ class Refuse:
 Decision: TypeAlias = Serve | Forward | Refuse
 
 
-_FOR_VIEWERS: Final = """
-    /_ping /version /info /events /metrics /system/df /plugins
-    /nodes /nodes/{id} /services /services/{id} /services/{id}/logs
-    /tasks /tasks/{id} /tasks/{id}/logs /secrets /secrets/{id} /configs /configs/{id}
-    /networks /networks/ /networks/{id...} /volumes /volumes/{name...}
-    /containers/json /containers/{id...}/json /containers/{id}/logs /containers/{id}/stats
-    /images/json /images/{name...}/json
-    /swarmlet/status /swarmlet/usage /swarmlet/stats /swarmlet/history /swarmlet/watch
-    /swarmlet/cluster /swarmlet/members /swarmlet/gossip /swarmlet/gossip/settings /swarmlet/raft
-    /swarmlet/epoch /swarmlet/encryption /swarmlet/containers/{id} /swarmlet/backup/schedule
-    /swarmlet/volumes /swarmlet/bindings /swarmlet/nodes/volumes
-    /swarmlet/nodes/{node}/volumes/{name}
-    /swarmlet/replicated-volumes /swarmlet/replicated-volumes/{name}
-    /swarmlet/floating-ips /swarmlet/floating-ips/{address}
-    /swarmlet/stacks /swarmlet/stacks/{name} /swarmlet/stacks/{name}/revisions/{number}
-    /swarmlet/routes /swarmlet/proxies/{name} /swarmlet/certificates /swarmlet/ingress/ca
-    /swarmlet/upgrade
-    /swarmlet/registry /swarmlet/registry/{name...} /swarmlet/alerts /swarmlet/alerts/{name}
-    /swarmlet/fleet /swarmlet/fleet/sites /swarmlet/fleet/sites/{name}
-    /swarmlet/fleet/stacks /swarmlet/fleet/stacks/{name}
-"""
-#: These lead to a site of the fleet, which applies the caller's role to each call.
+@dataclass(frozen=True, slots=True)
+class Access:
+    """Which users may call a route."""
+
+    role: UserRole | None  # the least one; None: no sign-in is needed, and the handler checks
+    is_self_service: bool = False  # every user may call it with their own name in its path
+    secret_flag: str = ""  # with this flag in its query it shows secrets, and is for admins alone
+
+
+ANYONE: Final = Access(None)
+VIEWER: Final = Access(UserRole.VIEWER)
+OPERATOR: Final = Access(UserRole.OPERATOR)
+ADMIN: Final = Access(UserRole.ADMIN)
+SELF_OR_ADMIN: Final = Access(UserRole.ADMIN, is_self_service=True)
+
+#: This leads to a site of the fleet, which applies the caller's role to each call.
 SITE_API: Final = "/swarmlet/fleet/sites/{name}/api/{path...}"
-SITE_CONNECT: Final = "/swarmlet/fleet/sites/{name}/connect"
-SITE_METHODS: Final = "GET", "POST", "PUT", "DELETE"
-#: The least role for each route that is not for admins alone.
-ROLES: Final[Mapping[str, UserRole]] = frozendict(
-    {
-        **{f"GET {pattern}": UserRole.VIEWER for pattern in _FOR_VIEWERS.split()},
-        **{f"{method} {SITE_API}": UserRole.VIEWER for method in SITE_METHODS},
-        f"POST {SITE_CONNECT}": UserRole.VIEWER,
-        "POST /services/{id}/update": UserRole.OPERATOR,
-        "POST /swarmlet/stacks/{name}/rollback": UserRole.OPERATOR,
-        "POST /nodes/{id}/update": UserRole.OPERATOR,
-        "POST /containers/{id}/restart": UserRole.OPERATOR,
-        "POST /swarmlet/alerts/{name}/silence": UserRole.OPERATOR,
-        "DELETE /swarmlet/alerts/{name}/silence": UserRole.OPERATOR,
-    }
-)
-#: With this flag in its query a route shows secrets, and is for admins alone.
-SECRET_FLAGS: Final = frozendict({"GET /swarmlet/routes": "secrets"})
-#: Every user may call these with their own name.
-SELF_SERVICE: Final = frozenset(
-    {
-        "GET /swarmlet/users/{name}",
-        "POST /swarmlet/users/{name}/password",
-        "GET /swarmlet/users/{name}/tokens",
-        "POST /swarmlet/users/{name}/tokens",
-        "DELETE /swarmlet/users/{name}/tokens/{token}",
-        "DELETE /swarmlet/users/{name}/sessions/{id}",
-    }
-)
-#: The invitation is the proof, and the handler checks it.
-WITHOUT_SIGN_IN: Final = "POST /swarmlet/invitations/accept"
 
 
-def authorize(request: Request, route: str, params: Mapping[str, str]) -> Refuse | None:
-    """Refuse *request* unless its caller's role allows *route*, which is `METHOD PATTERN`."""
-    caller = request.caller
-    if caller is None or caller.role is UserRole.ADMIN or route == WITHOUT_SIGN_IN:
+def authorize(request: Request, access: Access, params: Mapping[str, str]) -> Refuse | None:
+    """Refuse *request* unless its caller's role is one that *access* allows."""
+    caller, needed = request.caller, access.role
+    if caller is None or caller.role is UserRole.ADMIN or needed is None:
         return None
     if caller.role is None:
         return Refuse(401, "sign in first")
-    needed = ROLES.get(route, UserRole.ADMIN)
-    if route in SELF_SERVICE and params["name"] == caller.user:
+    if access.is_self_service and params["name"] == caller.user:
         needed = UserRole.VIEWER
-    if route in SECRET_FLAGS and request.query.flag(SECRET_FLAGS[route]):
+    if access.secret_flag and request.query.flag(access.secret_flag):
         needed = UserRole.ADMIN
     if caller.role.includes(needed):
         return None

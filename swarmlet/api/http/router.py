@@ -1,9 +1,9 @@
 """From a request to its handler: the table of routes, and the one boundary of errors.
 
-A route is (method, pattern, handler, right). In a pattern `{name}` stands for one part of the
-path, which may begin with a slash as names do that `docker inspect` prints, and `{name...}` for the
-rest, slashes included: names of images have them, and `inspect me/app` asks for them everywhere.
-Patterns are tried in the order of the table.
+A route is (method, pattern, handler, right, access). In a pattern `{name}` stands for one part of
+the path, which may begin with a slash as names do that `docker inspect` prints, and `{name...}` for
+the rest, slashes included: names of images have them, and `inspect me/app` asks for them
+everywhere. Patterns are tried in the order of the table.
 
 Handlers raise ApiError, SpecError, ControlError or ImageError, and those become Docker's
 `{"message": "..."}` with their status here. Anything else is a bug: it is logged with its
@@ -149,7 +149,7 @@ class Router:
             return Response(200, b"", ())
         route, params = self.find(request.method, request.path)
         request = with_caller(request, self._node.status.name)
-        if refusal := authorize(request, f"{route.method} {route.pattern}", params):
+        if refusal := authorize(request, route.access, params):
             raise ApiError(refusal.status, refusal.message)
         call = Call(request, self._node, params, self._execs, projects=self._projects)
         return await answer_as(call, route.right, route.handler)

@@ -18,7 +18,7 @@ from typing import Any
 
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import OPERATOR, VIEWER, Right
 from swarmlet.api.monitoring.conditions import KINDS, assess
 from swarmlet.api.monitoring.routes import site_of_leader
 from swarmlet.api.monitoring.site import Severity, verdict
@@ -156,12 +156,12 @@ async def claim(call: Call) -> Answer:
 
 
 ROUTES = (
-    Route("GET", _PATH, list_all, Right.MANAGE),
+    Route("GET", _PATH, list_all, Right.MANAGE, VIEWER),
     Route("POST", _PATH, Once(add, 201, lambda name: {"Name": name}), Right.MANAGE),
-    Route("GET", f"{_PATH}/{{name}}", inspect, Right.MANAGE),
+    Route("GET", f"{_PATH}/{{name}}", inspect, Right.MANAGE, VIEWER),
     Route("DELETE", f"{_PATH}/{{name}}", Once(remove, 204), Right.MANAGE),
     Route("POST", f"{_PATH}/{{name}}/test", send_test, Right.MANAGE),
-    Route("POST", f"{_PATH}/{{name}}/silence", Once(silence, 204), Right.MANAGE),
-    Route("DELETE", f"{_PATH}/{{name}}/silence", Once(unsilence, 204), Right.MANAGE),
+    Route("POST", f"{_PATH}/{{name}}/silence", Once(silence, 204), Right.MANAGE, OPERATOR),
+    Route("DELETE", f"{_PATH}/{{name}}/silence", Once(unsilence, 204), Right.MANAGE, OPERATOR),
     Route("GET", f"{_PATH}/{{name}}/claim", claim, Right.NODE),
 )

@@ -21,7 +21,7 @@ from swarmlet.api.cluster.proxies import states_on_nodes
 from swarmlet.api.convert.node import node_state
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.forwarding import forward
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.api.http.router import answer_as
 from swarmlet.api.monitoring import metrics
 from swarmlet.api.monitoring.conditions import assess, managers_to_spare
@@ -190,7 +190,7 @@ async def _usage_of_node(call: Call) -> Answer:
 
 
 ROUTES = (
-    Route("GET", "/swarmlet/status", status, Right.BOTH),
-    Route("GET", "/metrics", scrape, Right.NODE),
-    Route("GET", "/swarmlet/usage", usage, Right.NODE),
+    Route("GET", "/swarmlet/status", status, Right.BOTH, VIEWER),
+    Route("GET", "/metrics", scrape, Right.NODE, VIEWER),
+    Route("GET", "/swarmlet/usage", usage, Right.NODE, VIEWER),
 )

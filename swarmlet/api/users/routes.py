@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
-from swarmlet.api.http.rights import Right
+from swarmlet.api.http.rights import ADMIN, ANYONE, SELF_OR_ADMIN, Right
 from swarmlet.api.users import credentials, passwords
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
@@ -180,19 +180,25 @@ async def accept_invitation(call: Call) -> Response:
 
 _USER = "/swarmlet/users/{name}"
 ROUTES = tuple(
-    Route(method, pattern, handler, Right.MANAGE)
-    for method, pattern, handler in (
-        ("GET", "/swarmlet/users", list_users),
-        ("POST", "/swarmlet/users", Once(create_user, 201, lambda name: {"Name": name})),
-        ("GET", _USER, inspect_user),
-        ("DELETE", _USER, Once(remove_user, 204)),
-        ("POST", f"{_USER}/update", Once(update_user, 204)),
-        ("POST", f"{_USER}/password", Once(set_password, 204)),
-        ("GET", f"{_USER}/tokens", list_tokens),
-        ("POST", f"{_USER}/tokens", create_token),
-        ("DELETE", f"{_USER}/tokens/{{token}}", Once(revoke_token, 204)),
-        ("DELETE", f"{_USER}/sessions/{{id}}", Once(end_session, 204, idempotent=True)),
-        ("POST", "/swarmlet/invitations", invite),
-        ("POST", "/swarmlet/invitations/accept", accept_invitation),
+    Route(method, pattern, handler, Right.MANAGE, access)
+    for method, pattern, handler, access in (
+        ("GET", "/swarmlet/users", list_users, ADMIN),
+        ("POST", "/swarmlet/users", Once(create_user, 201, lambda name: {"Name": name}), ADMIN),
+        ("GET", _USER, inspect_user, SELF_OR_ADMIN),
+        ("DELETE", _USER, Once(remove_user, 204), ADMIN),
+        ("POST", f"{_USER}/update", Once(update_user, 204), ADMIN),
+        ("POST", f"{_USER}/password", Once(set_password, 204), SELF_OR_ADMIN),
+        ("GET", f"{_USER}/tokens", list_tokens, SELF_OR_ADMIN),
+        ("POST", f"{_USER}/tokens", create_token, SELF_OR_ADMIN),
+        ("DELETE", f"{_USER}/tokens/{{token}}", Once(revoke_token, 204), SELF_OR_ADMIN),
+        (
+            "DELETE",
+            f"{_USER}/sessions/{{id}}",
+            Once(end_session, 204, idempotent=True),
+            SELF_OR_ADMIN,
+        ),
+        ("POST", "/swarmlet/invitations", invite, ADMIN),
+        # The invitation is the proof, and the handler checks it.
+        ("POST", "/swarmlet/invitations/accept", accept_invitation, ANYONE),
     )
 )
