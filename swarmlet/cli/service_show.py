@@ -99,18 +99,16 @@ def service_row(service: Mapping[str, Any], no_trunc: bool) -> dict[str, str]:
         "Replicas": f"{replicas} (max {limit} per node)" if limit else replicas,
         "Image": short_image(spec["TaskTemplate"]["ContainerSpec"]["Image"], no_trunc),
         "Ports": _ports_of(service),
-        "Status": _waiting_text(service) or status.get("Message", ""),
+        "Status": _status_text(status),
     }
 
 
-def _waiting_text(service: Mapping[str, Any]) -> str:
-    """Name the first replica that waits for its data."""
-    waiting = [one for one in service.get("Bindings") or () if one["Waiting"]]
-    waiting = waiting or service.get("WaitingForVolumes") or []
-    if not waiting:
-        return ""
-    others = f"; {len(waiting) - 1} more in `service ps`" if len(waiting) > 1 else ""
-    return f"{service['Spec']['Name']}.{waiting[0]['Slot']} {waiting[0]['Waiting']}{others}"
+def _status_text(status: Mapping[str, Any]) -> str:
+    """What passes by itself is left out, and so is a state that the replicas already show."""
+    state, reason = status.get("State"), str(status.get("Reason", ""))
+    if state in ("crash-loop", "update-paused"):
+        return f"{state.replace('-', ' ')}: {reason}"
+    return "" if status.get("Severity") == "note" else reason
 
 
 def _ports_of(service: Mapping[str, Any]) -> str:

@@ -13,12 +13,13 @@ from swarmlet.api.monitoring.conditions import KINDS, assess
 from swarmlet.api.monitoring.routes import write_status
 from swarmlet.api.monitoring.site import Condition, Severity, Site
 from swarmlet.api.monitoring.volumes import volume_conditions
+from swarmlet.api.monitoring.workloads import write_service_status
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.cli.status import SHOWN_MAX, describe
 from swarmlet.cluster.session import HeldPort, HostView
 from swarmlet.engine.host import is_low
 from swarmlet.identity import CertificateAuthority
-from swarmlet.manager.bindings import WAITS
+from swarmlet.manager.bindings import WAITS, Bindings
 from swarmlet.manager.hostconflicts import usable_host
 from swarmlet.model import (
     BackupResult,
@@ -86,6 +87,14 @@ def only(world: World, id_: str, severity: Severity, **fields: Any) -> Condition
     return assess(site_of(world, **fields))[0]
 
 
+def state_of(world: World, name: str = "web", *, is_masked: bool = False) -> tuple[str, str]:
+    view = world.view
+    (service,) = (one for one in view.state.services.values() if one.spec.name == name)
+    tasks = [task for task in view.state.tasks.values() if task.service == service.id]
+    status = write_service_status(view, service, tasks, Bindings(view), is_masked=is_masked)
+    return status["State"], status["Reason"]
+
+
 def test_a_swarm_that_runs_all_it_should_is_well() -> None:
     for world in managers(), managers(1, of=1):
         world.add_service(service_spec())
@@ -93,6 +102,7 @@ def test_a_swarm_that_runs_all_it_should_is_well() -> None:
         world.tick(5)
         assert found(world) == {}
         assert write_status(site_of(world))["Verdict"] == "well"
+        assert (state_of(world), state_of(world, "idle")) == (("running", ""), ("stopped", ""))
 
 
 @pytest.mark.parametrize(("count", "spare"), [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2), (9, 3)])
@@ -219,7 +229,9 @@ def test_a_service_that_starts_is_a_problem_only_if_that_takes_long() -> None:
     world.add_service(service_spec())
     world.look()
     only(world, "service-replicas/web", NOTE)
+    assert state_of(world)[0] == "starting"
     world.now += 120
+    assert state_of(world)[0] == "down"
     assert "is assigned" in only(world, "service-replicas/web", CRITICAL).cause
 
 
@@ -231,8 +243,10 @@ def test_replicas_that_fit_nowhere() -> None:
     condition = only(world, "service-replicas/web", WARNING)
     assert "3 of 4" in condition.summary
     assert "no suitable node" in condition.cause
+    assert state_of(world) == ("degraded", condition.cause)
     world.explanations = dict.fromkeys(world.explanations, f"{WAITS} data on n4")
     assert "data on n4" in only(world, "service-waiting/web", WARNING).cause
+    assert state_of(world)[0] == "waiting"
 
 
 def test_a_crash_loop_lasts_while_the_replica_runs_between_crashes() -> None:
@@ -252,6 +266,8 @@ def test_a_crash_loop_lasts_while_the_replica_runs_between_crashes() -> None:
     crash(3)
     assert "no database" in only(world, "service-crash-loop/web", CRITICAL).cause
     assert only(world, "service-crash-loop/web", CRITICAL, is_masked=True).cause == "exit (3)"
+    assert state_of(world) == ("crash-loop", "exit (3); last log line: no database")
+    assert state_of(world, is_masked=True) == ("crash-loop", "exit (3)")
     world.now += 61
     assert found(world) == {}
 
@@ -276,11 +292,13 @@ def test_an_update_in_progress_stuck_and_paused() -> None:
     update = UpdateStatus(phase=UpdatePhase.UPDATING, started_at=world.now, message="a task failed")
     world.write(replace(world.state.services[service], update=update))
     only(world, "service-update/web", NOTE)
+    assert state_of(world) == ("updating", "")
     world.now += 3600
     assert "stuck" in only(world, "service-update/web", WARNING).summary
     update = replace(update, phase=UpdatePhase.PAUSED)
     world.write(replace(world.state.services[service], update=update))
     assert only(world, "service-update/web", WARNING).command == "swarmlet service rollback web"
+    assert state_of(world) == ("update-paused", "a task failed")
 
 
 def test_a_failed_job_and_one_that_cannot_run() -> None:
@@ -289,20 +307,24 @@ def test_a_failed_job_and_one_that_cannot_run() -> None:
     job = world.add_service(with_task(spec, restart=RestartPolicy(condition=RestartCondition.NONE)))
     world.tick(5)
     assert found(world) == {}
+    assert state_of(world, "job") == ("running", "")
     world.fail(world.running(job)[0].id)
     world.tick(2)
+    assert state_of(world, "job")[0] == "failed"
     assert "non-zero exit (137)" in only(world, "job-failed/job", WARNING).cause
     world.remove_service(job)
     nowhere = Placement(constraints=("node.hostname==none",))
     world.add_service(with_task(replace(spec, name="other"), placement=nowhere))
     world.tick(70)
     assert "no suitable node" in only(world, "job-waiting/other", WARNING).cause
+    assert state_of(world, "other")[0] == "waiting"
 
 
 def test_a_job_that_misses_a_run() -> None:
     world = managers()
     schedule = Schedule(cron="*/2 * * * *", overlap=Overlap.FORBID)
     job = world.add_service(replace(service_spec("job"), mode=ReplicatedJob(), schedule=schedule))
+    assert state_of(world, "job") == ("pending", "the first run is not due yet")
     world.tick(130)
     assert found(world) == {}
     world.tick(200)

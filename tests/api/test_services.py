@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from swarmlet.api.cluster.services import service_status
+from swarmlet.api.cluster.servicecounts import service_status
 from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.host.system import file_system_of
 from swarmlet.api.http.call import Call
@@ -195,14 +195,22 @@ async def test_a_global_service_wants_its_tasks_between_two_tries(api: Api) -> N
 async def test_status_counts_what_is_wanted_and_up(api: Api) -> None:
     await create(api, Mode={"Replicated": {"Replicas": 3}})
 
-    async def status() -> dict[str, int]:
+    async def status() -> dict[str, Any]:
         (service,) = (await api.call("GET", "/services?status=true")).json
-        found: dict[str, int] = service["ServiceStatus"]
+        found: dict[str, Any] = service["ServiceStatus"]
         return found
 
-    assert await status() == {"RunningTasks": 3, "DesiredTasks": 3, "CompletedTasks": 0}
+    assert await status() == {
+        "RunningTasks": 3,
+        "DesiredTasks": 3,
+        "CompletedTasks": 0,
+        "State": "running",
+        "Reason": "",
+        "Severity": "",
+    }
     api.fake.cluster.set_down(H3)
     assert (await status())["RunningTasks"] == 2
+    assert [(await status())[key] for key in ("State", "Reason")] == ["degraded", "node h3 is down"]
     task = next(iter(api.fake.cluster.state.tasks.values()))
     api.fake.cluster.end_task(task.id, Outcome(state=TaskState.FAILED, at=NOW))
     assert (await status())["RunningTasks"] == 1

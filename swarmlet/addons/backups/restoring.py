@@ -28,7 +28,6 @@ from swarmlet.model.restores import REHEARSAL_FOLDER, REHEARSE
 PATH = "/swarmlet/restore"
 #: Between two looks, and for how long all services must run: one may end soon after its start.
 LOOK_SECONDS, STEADY_SECONDS = 1.0, 5.0
-_NOT_RUNNING = "service-replicas", "service-crash-loop", "service-waiting"
 
 
 class SiteRestore:
@@ -227,15 +226,13 @@ def wait_for_services(client: Client, seconds: float) -> dict[str, str]:
 
 
 def _look_at_services(client: Client) -> dict[str, str]:
-    conditions = client.get("/swarmlet/status")["Conditions"]
-    causes = {one["Subject"]: one["Cause"] for one in conditions if one["Kind"] in _NOT_RUNNING}
     found = {}
     for row in client.get("/services", status=True):
         name, counts = row["Spec"]["Name"], row["ServiceStatus"]
         if row["Spec"]["Mode"].keys() & {"Replicated", "Global"}:
             running, desired = counts["RunningTasks"], counts["DesiredTasks"]
-            is_well = running >= desired and name not in causes
-            cause = f": {causes[name]}" if name in causes else ""
+            is_well = running >= desired and counts["State"] != "crash-loop"
+            cause = f": {counts['Reason']}" if counts["Reason"] else ""
             found[name] = "" if is_well else f"runs {running} of {desired} replicas{cause}"
     return dict(sorted(found.items()))
 

@@ -2,7 +2,7 @@
 
     site.py         the input and the output: what is known of the site, and a condition  (pure)
     conditions.py   assess(site), the one function that decides, and most of its rules    (pure)
-    workloads.py    its rules for services and jobs                                       (pure)
+    workloads.py    its rules for services and jobs, and the state that `ls` shows        (pure)
     stacks.py       its rules for the deployments of stacks                               (pure)
     volumes.py      its rules for replicated volumes                                      (pure)
     ingress.py      its notes about routes and the swarm's CA for web sites               (pure)

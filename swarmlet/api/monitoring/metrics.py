@@ -11,7 +11,7 @@ from itertools import accumulate
 from typing import Any
 
 from swarmlet.api.cluster.replicatedvolumes import describe_all
-from swarmlet.api.cluster.services import job_status, service_status
+from swarmlet.api.cluster.servicecounts import job_status, service_status
 from swarmlet.api.convert.node import node_state
 from swarmlet.api.convert.task import state_name, state_of
 from swarmlet.api.monitoring.conditions import (

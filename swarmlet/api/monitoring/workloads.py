@@ -1,10 +1,12 @@
-"""The conditions of services and jobs. Pure."""
+"""The conditions of services and jobs, and the state that follows from them. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Any
 
-from swarmlet.api.cluster.services import job_status, service_status
+from swarmlet.api.cluster.servicecounts import job_status, service_status
+from swarmlet.api.cluster.volumes import write_waiting
 from swarmlet.api.convert.task import state_name, state_of
 from swarmlet.api.monitoring.site import Condition, Severity, duration
 from swarmlet.cluster.state import by_service
@@ -24,6 +26,13 @@ GRACE_SECONDS = 60.0
 STUCK_SECONDS = 600.0
 _UPDATING = (UpdatePhase.UPDATING, UpdatePhase.ROLLBACK_STARTED)
 _PAUSED = (UpdatePhase.PAUSED, UpdatePhase.ROLLBACK_PAUSED)
+_UPDATE_STATES: frozendict[UpdatePhase | None, str] = frozendict(
+    {
+        UpdatePhase.UPDATING: "updating",
+        UpdatePhase.ROLLBACK_STARTED: "rolling-back",
+        **dict.fromkeys(_PAUSED, "update-paused"),
+    }
+)
 
 
 def workload_conditions(view: View, *, is_masked: bool) -> Iterator[Condition]:
@@ -34,14 +43,74 @@ def workload_conditions(view: View, *, is_masked: bool) -> Iterator[Condition]:
     )
     for service in view.state.services.values():
         own, name = tasks.get(service.id, []), service.spec.name
-        if service.spec.is_job:
-            yield from _job(view, service, own, is_masked)
-        else:
-            yield from _replicas(view, service, own, bindings, is_masked)
-            yield from _update(view, service, own)
+        yield from _conditions(view, service, own, bindings, is_masked)
         if faults := port_faults(view, service, own, holders):
             summary = f"service {name} cannot publish a port"
             yield Condition("port-taken", name, WARNING, summary, faults[0].advice, _ps(service))
+
+
+def _conditions(
+    view: View, service: Service, tasks: Sequence[Task], bindings: Bindings, is_masked: bool
+) -> Iterator[Condition]:
+    if service.spec.is_job:
+        yield from _job(view, service, tasks, is_masked)
+    else:
+        yield from _replicas(view, service, tasks, bindings, is_masked)
+        yield from _update(view, service, tasks)
+
+
+def write_service_status(
+    view: View, service: Service, tasks: Sequence[Task], bindings: Bindings, *, is_masked: bool
+) -> dict[str, Any]:
+    """Docker's ServiceStatus, and the service's State with its Reason and Severity."""
+    status: dict[str, Any] = service_status(service, tasks, view)
+    conditions = _conditions(view, service, tasks, bindings, is_masked)
+    worst = max(conditions, key=lambda one: one.severity, default=None)
+    reason = worst.cause if worst else ""
+    if service.spec.is_job:
+        status |= job_status(service, tasks, view)
+        state, message = _job_state(status, tasks, worst), status["Message"]
+        reason = message if message and state == "waiting" else reason or message
+    else:
+        state = _service_state(service, status, worst)
+        if state not in ("running", "crash-loop"):
+            reason = _waiting_replicas(view, service, tasks, bindings) or reason
+    severity = worst.severity.name.lower() if worst else ""
+    return status | {"State": state, "Reason": reason, "Severity": severity}
+
+
+def _service_state(service: Service, counts: dict[str, Any], worst: Condition | None) -> str:
+    if worst is None:
+        return "running" if counts["DesiredTasks"] else "stopped"
+    if worst.kind in ("service-crash-loop", "service-waiting"):
+        return worst.kind.removeprefix("service-")
+    if worst.kind == "service-replicas" and worst.severity is not NOTE:
+        return "degraded" if counts["RunningTasks"] else "down"
+    return _UPDATE_STATES.get(service.update and service.update.phase, "starting")
+
+
+def _job_state(counts: dict[str, Any], tasks: Sequence[Task], worst: Condition | None) -> str:
+    if counts["FailedTasks"]:
+        return "failed"
+    if worst is not None and worst.kind == "job-waiting":
+        return "waiting"
+    if counts["RunningTasks"]:
+        return "running"
+    is_over = counts["CompletedTasks"] and not any(map(is_wanted, tasks))
+    return "completed" if is_over else "pending"
+
+
+def _waiting_replicas(
+    view: View, service: Service, tasks: Sequence[Task], bindings: Bindings
+) -> str:
+    """Name the first replica that waits for its data."""
+    bound = bound_replicas(view, bindings, service, tasks) if has_home(service) else ()
+    waiting = [(binding.slot, text) for binding, text in bound if text]
+    waiting = waiting or [(w["Slot"], w["Waiting"]) for w in write_waiting(view, service, tasks)]
+    if not waiting:
+        return ""
+    others = f"; {len(waiting) - 1} more in `service ps`" if len(waiting) > 1 else ""
+    return f"{service.spec.name}.{waiting[0][0]} {waiting[0][1]}{others}"
 
 
 def _ps(service: Service) -> str:

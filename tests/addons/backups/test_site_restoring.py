@@ -96,15 +96,13 @@ def test_only_replicas_with_all_their_data_are_freed(monkeypatch: pytest.MonkeyP
 
 def test_services_that_do_not_run_are_named_with_the_cause(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(restoring, "STEADY_SECONDS", 0.0)
-    rows = ("web", "Replicated", 2), ("db", "Global", 0), ("job", "ReplicatedJob", 0)
+    well = {"RunningTasks": 2, "DesiredTasks": 2, "State": "running", "Reason": ""}
+    down = well | {"RunningTasks": 0, "State": "down", "Reason": "no such image"}
+    rows = ("web", "Replicated", well), ("db", "Global", down), ("job", "ReplicatedJob", down)
     services = [
-        {
-            "Spec": {"Name": name, "Mode": {mode: {}}},
-            "ServiceStatus": {"RunningTasks": running, "DesiredTasks": 2},
-        }
-        for name, mode, running in rows
+        {"Spec": {"Name": name, "Mode": {mode: {}}}, "ServiceStatus": status}
+        for name, mode, status in rows
     ]
-    conditions = [{"Kind": "service-replicas", "Subject": "db", "Cause": "no such image"}]
-    client = client_with({"/services": services, "/swarmlet/status": {"Conditions": conditions}})
+    client = client_with({"/services": services})
     found = restoring.wait_for_services(client, 0.0)
     assert found == {"db": "runs 0 of 2 replicas: no such image", "web": ""}
