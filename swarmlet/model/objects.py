@@ -351,6 +351,13 @@ class Service:
     had_several: bool = False  # replicas, in an earlier spec
     #: Volumes with files whose place an empty one has taken, without a user's consent.
     replaced_volumes: tuple[str, ...] = ()
+    #: The *spec_version* to which a rollback has returned a job that had completed with it.
+    completed_version: int = 0
+
+    @property
+    def completed_earlier(self) -> bool:
+        """Whether it is a job that is complete without running in this version."""
+        return self.completed_version == self.spec_version and self.spec.schedule is None
 
     @property
     def due_version(self) -> int:
@@ -978,6 +985,7 @@ class FleetRevision:
     withdrawn: int = 0  # the serial number of its rollback
     release: str = ""  # of an upgrade, whose images hold its packages
     upgrade_request: str = ""  # the body of POST /swarmlet/upgrade for each site
+    backup_first: bool = False
 
 
 class RolloutPhase(enum.StrEnum):
@@ -1010,6 +1018,8 @@ class Rollout:
     has_substitute: bool = False  # one was admitted since all its sites had gone offline
     #: Sites that have failed or are skipped, each with the serial number of its way back.
     reverted: Mapping[str, int] = frozendict()
+    #: Why each site has failed: the cause in the first line, and then what its tasks have left.
+    failures: Mapping[str, str] = frozendict()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -1094,6 +1104,17 @@ class DeployState(enum.StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FailedTask:
+    """What a failed revision keeps of one of its tasks, which a rollback may remove."""
+
+    name: str
+    node: str = ""
+    exit_code: int | None = None
+    error: str = ""
+    log: tuple[str, ...] = ()  # its last lines
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StackRevision:
     """One deployment of a stack (manager/stacks.py). It stays on the managers."""
 
@@ -1123,6 +1144,13 @@ class StackRevision:
     images: tuple[str, ...] = ()
     payloads: tuple[str, ...] = ()  # the ids of its secrets and configs, which are kept for it
     changes: tuple[str, ...] = ()
+    deployment: str = ""  # the ID under which it was submitted
+    #: Until it has ended: what was submitted, compressed, so that the next leader can go on.
+    submission: bytes = field(default=b"", repr=False)
+    warnings: tuple[str, ...] = ()
+    backup: str = ""  # the ID of the backup that was made before its first change
+    failed_tasks: tuple[FailedTask, ...] = ()
+    incomplete_jobs: tuple[str, ...] = ()  # a rollback to it runs these, and no other job
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -1151,6 +1179,7 @@ class FollowedStack:
     images: tuple[str, ...] = ()  # fetched for a deployment that waits for its window
     grants: tuple[str, ...] = ()  # KIND=NAME of what it may use and has not created
     grants_from: str = "services"  # where its first grants are still to come from (stacks.py)
+    backup_first: bool = False
 
 
 class UpgradePhase(enum.StrEnum):
