@@ -36,6 +36,7 @@ from swarmlet.cli.declare import (
     refused_option,
 )
 from swarmlet.docker.detachkeys import parse_keys
+from swarmlet.util import errorcodes
 from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.plainjson import loads
 lazy from swarmlet.cli.pull import pull, with_tag
@@ -57,6 +58,10 @@ if TYPE_CHECKING:
 
 #: What a shell says of a command that could not be run, and ours of all before it.
 NOT_FOUND, NOT_EXECUTABLE, FAILED = 127, 126, 125
+START_CODES = {
+    errorcodes.COMMAND_NOT_FOUND: NOT_FOUND,
+    errorcodes.COMMAND_NOT_EXECUTABLE: NOT_EXECUTABLE,
+}
 
 
 def run_container(
@@ -170,7 +175,7 @@ def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, An
     try:
         return app.client.call("POST", "/containers/create", body, query=query)
     except Refused as exc:
-        if exc.status != 404 or options["pull"] == "never" or "No such image" not in str(exc):
+        if exc.code != errorcodes.NO_SUCH_IMAGE or options["pull"] == "never":
             raise
 
     progress(f"Unable to find image {with_tag(image)!r} locally")
@@ -183,17 +188,12 @@ def start_container(app: App, id_: str) -> None:
     try:
         app.client.post(f"/containers/{id_}/start")
     except ClientError as exc:
-        raise Failure(str(exc), start_code(str(exc))) from None
+        code = exc.code if isinstance(exc, Refused) else ""
+        raise Failure(str(exc), START_CODES.get(code, FAILED)) from None
 
 
 def _pull(app: App, image: str, options: Mapping[str, Any]) -> None:
     pull(app, image, platform=options["platform"] or "", quiet=options["quiet"], out=progress)
-
-
-def start_code(text: str) -> int:
-    if "executable file not found" in text or "no such file or directory" in text:
-        return NOT_FOUND
-    return NOT_EXECUTABLE if "permission denied" in text else FAILED
 
 
 class Follower:

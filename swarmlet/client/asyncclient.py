@@ -16,9 +16,8 @@ import trio
 from swarmlet.client.sync import (
     ANSWER_SECONDS,
     USER_AGENT,
-    Refused,
     Unreachable,
-    message_of,
+    refusal_of,
     socket_path,
     target_of,
     unreachable,
@@ -151,4 +150,4 @@ async def _check(upstream: Upstream, head: Head) -> None:
     if head.status < 400:
         return
     text = await _read(upstream)
-    raise Refused(head.status, message_of(text, head.status))
+    raise refusal_of(text, head.status)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from _socket import AF_UNIX, SOCK_STREAM, socket
 
 from swarmlet.client.plainhttp import PIECE_BYTES, Answer, BrokenAnswer, Connection
+from swarmlet.util import errorcodes
 from swarmlet.util.plainjson import dumps, loads
 
 TYPE_CHECKING = False
@@ -52,16 +53,16 @@ class Unreachable(ClientError):
 
 
 class Refused(ClientError):
-    """The daemon said no."""
+    """The daemon said no. *code* is one of util/errorcodes.py."""
 
-    def __init__(self, status: int, message: str) -> None:
+    def __init__(self, status: int, message: str, code: str = "") -> None:
         super().__init__(message)
-        self.status = status
+        self.status, self.code = status, code or errorcodes.infer_code(message)
 
     @property
     def is_overtaken(self) -> bool:
         """Whether it was a change, and another one came first."""
-        return "out of sequence" in str(self)
+        return self.code == errorcodes.OUT_OF_SEQUENCE
 
 
 class Client:
@@ -201,7 +202,7 @@ class Client:
             answer = connection.ask(method, target, {**self._headers, **headers}, body)
             if answer.status >= 400:
                 said = b"".join(connection.body(answer)) if method != "HEAD" else b""
-                raise Refused(answer.status, message_of(said, answer.status))
+                raise refusal_of(said, answer.status)
         except BaseException as exc:
             connection.close()
             if isinstance(exc, TimeoutError):
@@ -318,9 +319,11 @@ def _encode_value(value: Any) -> str:
     return str(value)
 
 
-def message_of(text: bytes, status: int) -> str:
+def refusal_of(text: bytes, status: int) -> Refused:
     """Return why the daemon refused, from the body of its answer."""
     try:
-        return str(loads(text)["message"])
+        document = loads(text)
+        return Refused(status, str(document["message"]), str(document.get("code", "")))
     except ValueError, KeyError, TypeError:
-        return f"the daemon answered with status {status} and no reason; see its log"
+        reason = f"the daemon answered with status {status} and no reason; see its log"
+        return Refused(status, reason)

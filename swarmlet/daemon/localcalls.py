@@ -17,6 +17,7 @@ from swarmlet.http.exchange import (
     gathered,
 )
 from swarmlet.http.serving import Respond
+from swarmlet.util import errorcodes
 
 
 async def ask(
@@ -43,5 +44,8 @@ async def ask(
     whole = await gathered(answer)
     document = json.loads(whole.body) if whole.body else {}
     if whole.status >= 400:
-        raise ApiError(whole.status, str(document.get("message", "the leader refused")))
+        message = str(document.get("message", "the leader refused"))
+        raise ApiError(
+            whole.status, message, document.get("code") or errorcodes.infer_code(message)
+        )
     return document

@@ -81,9 +81,6 @@ class SwarmNetworks:
         try:
             return await ask(self._respond(), method, path, **more)
         except ApiError as exc:
-            if exc.status == 404 and str(exc).startswith("page not found"):
-                text = "the leader's release lets only tasks join its networks: upgrade it first"
-                raise Refused(text, 409) from exc
             if exc.status == 404:
                 raise NoSuch("network", network) from exc
             raise Refused(str(exc), exc.status) from exc

@@ -6,6 +6,7 @@ import errno
 
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.linux import program_name
+from swarmlet.util import errorcodes
 
 #: What a shell says of a command that is not there, that cannot be run, of all else.
 NOT_FOUND, NOT_EXECUTABLE, FAILED = 127, 126, 128
@@ -44,6 +45,7 @@ def exec_refusal(failure: RuntimeFailure, command: str) -> str:
 
 class LocalError(Exception):
     status: int = 500
+    error_code = ""
 
 
 #: Docker's words for what is not there, by which clients know it.
@@ -62,7 +64,7 @@ class NoSuch(LocalError):
 
     def __init__(self, kind: str, reference: str) -> None:
         super().__init__(_NO_SUCH.get(kind, f"No such {kind}: {{}}").format(reference))
-        self.kind = kind
+        self.kind, self.error_code = kind, f"no-such-{kind}".replace(" ", "-")
 
 
 class Invalid(LocalError):
@@ -83,6 +85,14 @@ class Conflict(LocalError):
     """It cannot be done as things are now."""
 
     status = 409
+
+
+class NameTaken(Conflict):
+    error_code = errorcodes.NAME_TAKEN
+
+
+class NoSpace(Conflict):
+    error_code = errorcodes.NO_SPACE
 
 
 def not_running(name: str, status: str) -> Conflict:
@@ -110,6 +120,8 @@ class StartFailed(LocalError):
     def __init__(self, text: str, code: int) -> None:
         super().__init__(text)
         self.code = code
+        # By the words that Docker's client looks for, so that ours has the same exit code.
+        self.error_code = errorcodes.infer_code(text)
 
 
 class Taken(ValueError):
@@ -117,7 +129,7 @@ class Taken(ValueError):
 
 
 def name_in_use(name: str, container: str) -> Conflict:
-    return Conflict(
+    return NameTaken(
         f'Conflict. The container name "/{name}" is already in use by container "{container}". '
         "You have to remove (or rename) that container to be able to reuse that name."
     )

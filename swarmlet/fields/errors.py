@@ -6,6 +6,8 @@ from __future__ import annotations
 class SpecError(ValueError):
     """The user asked for something invalid: *path* says where, *reason* what to do."""
 
+    error_code = ""
+
     def __init__(self, path: str = "", reason: str | None = None) -> None:
         if reason is None:  # one text, as other exceptions take it
             path, reason = "", path

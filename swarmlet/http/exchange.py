@@ -30,6 +30,7 @@ from swarmlet.fields.jsontext import parse_json
 from swarmlet.model import NodeId, Role
 from swarmlet.model.users import Caller
 from swarmlet.streams.tcp import wait_hung_up
+from swarmlet.util import errorcodes
 from swarmlet.util.numerals import is_number
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Stopped, run_until
@@ -54,11 +55,11 @@ Send: TypeAlias = Callable[[bytes], Awaitable[None]]
 
 
 class ApiError(Exception):
-    """A refusal with its HTTP status; the text is what the user reads."""
+    """A refusal with its HTTP status; the text is what the user reads, the code for programs."""
 
-    def __init__(self, status: int, message: str) -> None:
+    def __init__(self, status: int, message: str, code: str = "") -> None:
         super().__init__(message)
-        self.status = status
+        self.status, self.code = status, code
 
 
 @dataclass(frozen=True, slots=True)
@@ -482,9 +483,10 @@ def _list_pieces(documents: Iterable[Any]) -> Iterator[bytes]:
     yield bytes(piece) + b"]"
 
 
-def error_response(status: int, message: str) -> Response:
+def error_response(status: int, message: str, code: str = "") -> Response:
     """A refusal; long values that it quotes are cut in the middle."""
     if len(message) > MESSAGE_CHARACTERS_MAX:
         half = MESSAGE_CHARACTERS_MAX // 2
         message = f"{message[:half]} ... {message[-half:]}"
-    return json_response({"message": as_unicode(message)}, status)
+    code = code or errorcodes.BY_STATUS.get(status, "failed")
+    return json_response({"message": as_unicode(message), "code": code}, status)

@@ -210,7 +210,7 @@ class _Connection:
             try:
                 answer = await self._respond(request)
             except ApiError as exc:
-                answer = error_response(exc.status, str(exc))
+                answer = error_response(exc.status, str(exc), exc.code)
             if not (await self._answer(request, answer) and await self._begin_again()):
                 return
 
@@ -398,7 +398,9 @@ class _Connection:
                 refusal = exc
             nursery.cancel_scope.cancel()
         if refusal is not None and not has_head:
-            await self._send_whole(request, error_response(refusal.status, str(refusal)))
+            await self._send_whole(
+                request, error_response(refusal.status, str(refusal), refusal.code)
+            )
             return True
         if refusal is not None:
             # The head is out: all that is left is to break off, which the client notices.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.util import errorcodes
 
 __all__ = [
     "Ambiguous",
@@ -11,10 +12,13 @@ __all__ = [
     "ControlError",
     "Denied",
     "Exhausted",
+    "Immutable",
+    "NameTaken",
     "NoPreviousSpec",
     "NoSuchImage",
     "NotFound",
     "OutOfSequence",
+    "PortTaken",
     "SpecError",
     "TooLarge",
     "Unavailable",
@@ -26,6 +30,7 @@ class ControlError(Exception):
     """Base of all refusals; str() is what the user reads."""
 
     status = 500
+    error_code = ""
 
 
 class BadRequest(ControlError):
@@ -49,10 +54,12 @@ class NotFound(ControlError):
 
     def __init__(self, kind: str, reference: str) -> None:
         super().__init__(f"{kind} {reference} not found")
+        self.error_code = f"no-such-{kind}".lower().replace(" ", "-").replace("_", "-")
 
 
 class NoSuchImage(ControlError):
     status = 404
+    error_code = errorcodes.NO_SUCH_IMAGE
 
 
 class Ambiguous(ControlError):
@@ -70,10 +77,23 @@ class Conflicting(ControlError):
     status = 409
 
 
+class NameTaken(Conflicting):
+    error_code = errorcodes.NAME_TAKEN
+
+
+class PortTaken(SpecError):
+    error_code = errorcodes.PORT_TAKEN
+
+
+class Immutable(SpecError):
+    error_code = errorcodes.IMMUTABLE
+
+
 class OutOfSequence(ControlError):
     """The object changed since the caller looked at it."""
 
     status = 409
+    error_code = errorcodes.OUT_OF_SEQUENCE
 
     def __init__(self, kind: str, given: int, current: int) -> None:
         super().__init__(

@@ -19,7 +19,7 @@ from typing import Any, Final
 from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.manager import attachments, floatingips, imagetags, routing, secrets
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.errors import Conflicting, NotFound
+from swarmlet.manager.errors import NameTaken, NotFound
 from swarmlet.manager.lookup import check_version
 from swarmlet.model import NodeId, Object, Role, Table
 from swarmlet.util.records import dataclass
@@ -204,4 +204,4 @@ def _find(state: ClusterState, table: Table, id_: str) -> Any | None:
 
 def _refuse_taken_name(table: Table, name: str, rows: Iterable[Any]) -> None:
     if any(row.name == name for row in rows):
-        raise Conflicting(f"{table.value} {name} already exists; choose another name")
+        raise NameTaken(f"{table.value} {name} already exists; choose another name")

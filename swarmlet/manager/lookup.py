@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarmlet.cluster.state import ClusterState
-from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
+from swarmlet.manager.errors import NameTaken, NotFound, OutOfSequence
 from swarmlet.model import Cluster, NodeId, NodeState, PublishMode, Table, Task
 from swarmlet.model.objects import needs_proxy_address
 
@@ -48,7 +48,7 @@ def refuse_taken_name(state: ClusterState, table: Table, name: str) -> None:
             kind = f"name conflicts with an existing object: {table.value}"
             if table is Table.NETWORK:
                 kind = "network with name"
-            raise Conflicting(f"{kind} {name} already exists (id {row.id}); choose another name")
+            raise NameTaken(f"{kind} {name} already exists (id {row.id}); choose another name")
 
 
 def is_on_ingress(state: ClusterState, task: Task) -> bool:

@@ -7,7 +7,7 @@ from operator import attrgetter
 
 from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager.errors import Exhausted
+from swarmlet.manager.errors import Exhausted, PortTaken
 from swarmlet.manager.hostconflicts import swarm_ports
 from swarmlet.model import (
     PortConfig,
@@ -133,7 +133,7 @@ def _numbers(asked: Sequence[PortConfig], chosen: Sequence[PortConfig]) -> list[
 
 
 def _taken(position: int, published: int, port: PortConfig, owner: str | None) -> SpecError:
-    return SpecError(
+    return PortTaken(
         f"endpoint_spec.ports[{position}].published_port",
         f"{published}/{port.protocol} is already published by service {owner}; "
         "choose another port or remove that one "

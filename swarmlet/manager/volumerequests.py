@@ -14,7 +14,7 @@ from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels, volumecopies
 from swarmlet.manager.bindings import Bindings, bound_replicas
-from swarmlet.manager.errors import BadRequest, Conflicting, NotFound
+from swarmlet.manager.errors import BadRequest, Conflicting, NameTaken, NotFound
 from swarmlet.manager.filters import why_away
 from swarmlet.manager.replication import Mounts, by_name, new_volume, why_not_allowed
 from swarmlet.manager.view import View, is_wanted
@@ -103,7 +103,7 @@ def create(view: View, draft: Draft, asked: ReplicatedVolume, near: NodeId) -> s
     if not NAME.fullmatch(name):
         raise SpecError("Name", "a replicated volume needs a name of letters, digits and _.-")
     if name in by_name(state):
-        raise Conflicting(f"volume {name} already exists")
+        raise NameTaken(f"volume {name} already exists")
     check_room(state)
     if holder := Mounts(view).plain.get(name):
         raise name_taken(name, holder)

@@ -22,6 +22,7 @@ from swarmlet.stack.labels import FIRST_NAME, first_name, latest, next_name
 from swarmlet.stack.plan import CREATE, Change, Present, find_changes, named, renamed, stack_of
 from swarmlet.stack.sidecars import mounts, references
 from swarmlet.stack.volumes import with_existing_volumes
+from swarmlet.util import errorcodes
 from swarmlet.util.records import dataclass
 lazy from swarmlet.stack.kubernetes.manifests import read_manifests
 lazy from swarmlet.stack.kubernetes.partial import with_kept
@@ -147,7 +148,7 @@ def has_content(
     try:
         client.post(f"/{kind}s/{row['ID']}/update", asked, version=row["Version"]["Index"])
     except Refused as exc:
-        if "cannot be changed" not in str(exc):
+        if exc.code != errorcodes.IMMUTABLE:
             raise
         return False
     return True

@@ -16,7 +16,7 @@ from swarmlet.manager import autolock, kinds, secrets, stacks, witnesses
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.bindings import abandon
 from swarmlet.manager.control import settle_gossip
-from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
+from swarmlet.manager.errors import Conflicting, NameTaken, NotFound, OutOfSequence
 from swarmlet.manager.levels import OLDEST
 from swarmlet.manager.networks import unlist_ingress
 from swarmlet.manager.view import View
@@ -200,7 +200,7 @@ class FakeCluster:
         spec = self._resolve(spec)
         secrets.check_references(self.state, spec)
         if any(s.spec.name == spec.name for s in self.state.services.values()):
-            raise Conflicting(f"service {spec.name} already exists; choose another name")
+            raise NameTaken(f"service {spec.name} already exists; choose another name")
         ports = tuple(
             dataclasses.replace(port, published=port.published or 30000 + n)
             for n, port in enumerate(spec.endpoint.ports)
@@ -286,7 +286,7 @@ class FakeCluster:
     async def create_network(self, spec: NetworkSpec) -> Network:
         check_network_spec(spec)
         if any(n.spec.name == spec.name for n in self.state.networks.values()):
-            raise Conflicting(f"network {spec.name} already exists; choose another name")
+            raise NameTaken(f"network {spec.name} already exists; choose another name")
         return self.add_network(spec)
 
     async def remove_network(self, network: NetworkId) -> None:

@@ -12,6 +12,7 @@ from swarmlet.addons.backups.catalog import Manifest, Snapshot, Volume
 from swarmlet.addons.backups.restic import BackupError, Restic
 from swarmlet.client.sync import Client, ClientError, Refused
 from swarmlet.model.backups import bound_directory
+from swarmlet.util import errorcodes
 
 REPLICATED = "/swarmlet/replicated-volumes"
 
@@ -143,7 +144,7 @@ def _fill(
                 client.stream("PUT", target, pieces=pieces, query=query | {"path": path or None})
             )
     except Refused as exc:
-        if exc.status == 409 and "holds files already" in str(exc):
+        if exc.code == errorcodes.NOT_EMPTY:
             raise Occupied(str(exc)) from None
         raise
 

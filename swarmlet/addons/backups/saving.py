@@ -20,6 +20,7 @@ from swarmlet.addons.backups.sources import Source, survey
 from swarmlet.client.sync import Client, ClientError, Refused
 from swarmlet.model import BackupSchedule, backups
 from swarmlet.model.backups import COMPLETE, PARTIAL, Choice, volume_key
+from swarmlet.util import errorcodes
 
 #: Starts a new stream of a tar at each call.
 type Archive = Callable[[], Generator[bytes]]
@@ -205,7 +206,7 @@ class Run:
             if not fault:
                 return replace(self._read(source, never), run=self.id)
         except (ClientError, BackupError, archives.BadArchive) as exc:
-            if isinstance(exc, Refused) and exc.status == 404 and "volume" in str(exc):
+            if isinstance(exc, Refused) and exc.code == errorcodes.NO_SUCH_VOLUME:
                 return None
             fault = str(exc)
         self._gaps.append(f"{volume.title} of node {volume.hostname} was not saved: {fault}")
@@ -228,7 +229,7 @@ class Run:
         try:
             return self.store(volume, archive)
         except Refused as exc:
-            if not (may_be_live and "no space for a copy" in str(exc)):
+            if not (may_be_live and exc.code == errorcodes.NO_SPACE):
                 raise
         query["live"] = True
         return replace(self.store(volume, archive), is_live=True)

@@ -21,6 +21,7 @@ from swarmlet.client.sync import ClientError, Refused
 from swarmlet.fields.errors import SpecError
 from swarmlet.grpc.connection import Call, Code, Connection, Status
 from swarmlet.http.listeners import serve_http, unix_listener
+from swarmlet.util import errorcodes
 from swarmlet.util.waiting import run_program
 
 logger = logging.getLogger(__name__)
@@ -71,7 +72,7 @@ class Service:
 
 
 def code_of(refusal: Refused) -> Code:
-    if refusal.status == 409 and "is already in use" in str(refusal):  # Docker's words for a name
+    if refusal.code == errorcodes.NAME_TAKEN:
         return Code.ALREADY_EXISTS
     return CODES.get(refusal.status, Code.UNKNOWN)
 

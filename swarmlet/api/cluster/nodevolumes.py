@@ -36,6 +36,7 @@ from swarmlet.manager.errors import ControlError, NotFound, Unavailable, Unclear
 from swarmlet.manager.view import View
 from swarmlet.model import Node, NodeId, NodeState
 from swarmlet.model.hostaccess import is_of_host
+from swarmlet.util import errorcodes
 
 #: Seconds that a node has to list its volumes, and then to measure them, besides the round trips.
 LIST_SECONDS, MEASURE_SECONDS = 8.0, 20.0
@@ -234,7 +235,7 @@ def on_node(handler: Handler, path: str) -> Handler:
                 text = f"node {name} is down, so its volumes cannot be reached"
             raise ApiError(exc.status, text) from exc
         if isinstance(answer, Response) and answer.status >= 400:
-            raise ApiError(answer.status, _refusal_of(name, answer))
+            raise _refusal_of(name, answer)
         return answer
 
     return handle
@@ -249,12 +250,14 @@ def _refuse_inconsistent_backup(call: Call, node: Node) -> None:
         )
 
 
-def _refusal_of(node: str, answer: Response) -> str:
+def _refusal_of(node: str, answer: Response) -> ApiError:
     """Say whose refusal it is. Its advice must not lead to this node's volume of the same name."""
-    message = f"status {answer.status}"
+    message, code = f"status {answer.status}", ""
     with suppress(ValueError, KeyError, TypeError):
-        message = str(json.loads(answer.body)["message"])
-    return f"node {node}: " + message.replace("volume rm`", f"volume rm --node {node}`")
+        document = json.loads(answer.body)
+        message, code = str(document["message"]), str(document.get("code", ""))
+    text = f"node {node}: " + message.replace("volume rm`", f"volume rm --node {node}`")
+    return ApiError(answer.status, text, code or errorcodes.infer_code(message))
 
 
 _VOLUME, _ARCHIVE = "/volumes/{}", "/swarmlet/volumes/{}/archive"

@@ -20,6 +20,7 @@ from swarmlet.docker.wellknown import CONTENT_BYTES_MAX
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, json_response
+from swarmlet.manager.errors import Immutable
 from swarmlet.manager.kinds import listed
 from swarmlet.manager.secrets import TEMPLATINGS
 from swarmlet.model import CERTIFICATE, Config, Secret, Table
@@ -50,11 +51,11 @@ class Payloads[P: (Secret, Config)](Resource[P]):
     def read_update(self, fields: Fields, current: P) -> P:
         labels = fields.text_map("Labels")
         if fields.text("Name", current.name) != current.name:
-            raise SpecError("Name", UNCHANGEABLE)
+            raise Immutable("Name", UNCHANGEABLE)
         if fields.has("Data") and fields.blob("Data") not in (b"", current.data):
-            raise SpecError("Data", UNCHANGEABLE)
+            raise Immutable("Data", UNCHANGEABLE)
         if _read_templating(fields) not in ("", current.templating):
-            raise SpecError("Templating", UNCHANGEABLE)
+            raise Immutable("Templating", UNCHANGEABLE)
         if self._cls is Secret and CERTIFICATE in labels and CERTIFICATE not in current.labels:
             _check_certificate(current.data)
         return dataclasses.replace(current, labels=labels)

@@ -33,6 +33,7 @@ from swarmlet.http.exchange import (
 )
 from swarmlet.model.localvolumes import SYSTEM_DIRECTORIES
 from swarmlet.runtime.diskusage import measure_trees
+from swarmlet.util import errorcodes
 from swarmlet.util.unusable import BadVolume
 lazy from swarmlet.engine.files import archives
 lazy from swarmlet.engine.files.rootfs import Folder
@@ -111,7 +112,7 @@ async def receive_into(call: Call, folder: Path, refusal: str, base: str = "") -
     else:
         await touch([str(folder)], partial(directories.remove_lost_and_found, folder))
         if not await touch([str(folder)], partial(is_empty, folder)):
-            raise ApiError(409, refusal)
+            raise ApiError(409, refusal, errorcodes.NOT_EMPTY)
         devices = await archives.receive_volume(folder, receive, base)
     if devices:
         return with_warning(Response(201), f"device nodes are not restored: {devices} left out")

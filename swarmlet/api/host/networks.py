@@ -49,7 +49,7 @@ from swarmlet.http.exchange import (
     json_response,
     with_warning,
 )
-from swarmlet.manager.errors import Conflicting, ControlError, NotFound, Unavailable
+from swarmlet.manager.errors import ControlError, NameTaken, NotFound, Unavailable
 from swarmlet.model import Role
 from swarmlet.model.subnets import length_of
 from swarmlet.network.interfaces import is_own
@@ -221,7 +221,8 @@ async def _answer_of_swarm(call: Call, right: Right, handler: Handler) -> Answer
     try:
         return await answer_as(call, right, handler)
     except (ApiError, ControlError) as exc:
-        return error_response(exc.status, str(exc))
+        code = exc.code if isinstance(exc, ApiError) else exc.error_code
+        return error_response(exc.status, str(exc), code)
 
 
 def _is_unavailable(answer: Answer) -> bool:
@@ -350,7 +351,7 @@ def _refuse_taken(name: str, rows: Iterable[Mapping[str, Any]]) -> None:
     """One name means one network on a host, of its own or of the swarm."""
     for row in rows:
         if row["Name"] == name:
-            raise Conflicting(f"network with name {name} already exists (scope {row['Scope']})")
+            raise NameTaken(f"network with name {name} already exists (scope {row['Scope']})")
 
 
 async def remove_network(call: Call) -> Answer:

@@ -56,6 +56,7 @@ from swarmlet.http.exchange import (
 from swarmlet.model import ReplicatedVolume, Role
 from swarmlet.model.replicatedvolumes import asks_for_copies, write_options
 from swarmlet.runtime.diskusage import measure_trees
+from swarmlet.util import errorcodes
 from swarmlet.util.unusable import BadVolume
 from swarmlet.util.waiting import run_long
 lazy from swarmlet.api.cluster import replicatedvolumes as swarm
@@ -325,7 +326,8 @@ async def send_volume(call: Call) -> Answer:
         except (Conflict, Invalid, BadVolume, OSError) as exc:
             is_elsewhere = is_replicated and isinstance(exc, BadVolume)
             status = 409 if isinstance(exc, Conflict) or is_elsewhere else 500
-            raise ApiError(status, f"volume {name} cannot be saved: {exc}") from exc
+            code = exc.error_code if isinstance(exc, Conflict) else ""
+            raise ApiError(status, f"volume {name} cannot be saved: {exc}", code) from exc
 
     return Streamed(200, produce, (("Content-Type", "application/x-tar"),), may_refuse=True)
 
@@ -353,7 +355,8 @@ async def _refuse_stale_copy(node: LocalNode, name: str) -> None:
         where = f"service {rows[0]['Service']} has it on {', '.join(holders)}: back it up there"
         where += f", or on a manager with --node {holders[0]}"
     if await trio.to_thread.run_sync(engine.volumes.find, name) is None:
-        raise ApiError(404, f"no such volume on this node: {name}; {where}")
+        text = f"no such volume on this node: {name}; {where}"
+        raise ApiError(404, text, errorcodes.NO_SUCH_VOLUME)
     what = "was abandoned" if is_abandoned else "is not the one in use"
     raise ApiError(
         409, f"this node's copy of volume {name} {what}; {where}. --allow-stale saves this copy"

@@ -6,9 +6,9 @@ the rest, slashes included: names of images have them, and `inspect me/app` asks
 everywhere. Patterns are tried in the order of the table.
 
 Handlers raise ApiError, SpecError, ControlError or ImageError, and those become Docker's
-`{"message": "..."}` with their status here. Anything else is a bug: it is logged with its
-traceback and answered with 500. This is the one exception to "a bug ends the daemon", because
-any client could otherwise end a manager with one odd request.
+`{"message": "..."}` with their status and code (util/errorcodes.py) here. Anything else is a bug:
+it is logged with its traceback and answered with 500. This is the one exception to "a bug ends the
+daemon", because any client could otherwise end a manager with one odd request.
 """
 
 from __future__ import annotations
@@ -65,6 +65,7 @@ from swarmlet.images.errors import (
 from swarmlet.manager.errors import ControlError, NotFound, SpecError, Unavailable, Unclear
 from swarmlet.network.controller import NetworkFailed
 from swarmlet.runtime.failures import NoLog, NoSuchContainer, RuntimeFailure, ZygoteLost, explained
+from swarmlet.util import errorcodes
 from swarmlet.util.unusable import UnusableTemplate
 from swarmlet.util.waiting import leaf_of
 
@@ -134,7 +135,7 @@ class Router:
             cause = leaf_of(exc)  # a handler's nursery wraps its refusals
             error = as_api_error(cause if isinstance(cause, Exception) else exc, request)
             message = str(error) if request.is_of_own_cli else in_dockers_words(str(error))
-            answer = error_response(error.status, message)
+            answer = error_response(error.status, message, error.code)
         return self._finished(answer, request)
 
     async def _respond(self, request: Request) -> Answer:
@@ -173,7 +174,7 @@ class Router:
         if known:
             raise ApiError(405, f"{method[:20]} is not a method of {path[:100]}")
         hint = "; is a name or an id empty?" if "//" in f"{path}/" else ""  # as of `exec "$id"`
-        raise ApiError(404, f"page not found: {path[:100]}{hint}")
+        raise ApiError(404, f"page not found: {path[:100]}{hint}", errorcodes.UNKNOWN_ROUTE)
 
     def _parts(self, resource: str) -> Iterator[list[tuple[re.Pattern[str], Route]]]:
         """Yield the routes, and then those that are loaded now while nothing was found."""
@@ -247,7 +248,7 @@ async def _serve(handler: Handler, call: Call) -> Answer:
             raise
         # The same whether it exists or not: a worker must not learn that.
         text = f"{exc}; a worker sees only the services that it runs, so ask a manager"
-        raise ApiError(exc.status, text) from exc
+        raise ApiError(exc.status, text, exc.error_code) from exc
 
 
 async def _ask_leader(call: Call, handler: Handler, tries: Tries | None) -> Answer:
@@ -280,11 +281,9 @@ def as_api_error(exc: Exception, request: Request) -> ApiError:
         case ApiError():
             return exc
         case SpecError():
-            return ApiError(400, str(exc))
-        case ControlError():
-            return ApiError(exc.status, str(exc))
-        case LocalError():
-            return ApiError(exc.status, str(exc))
+            return ApiError(400, str(exc), exc.error_code)
+        case ControlError() | LocalError():
+            return ApiError(exc.status, str(exc), exc.error_code)
         case UnusableTemplate():
             return ApiError(400, str(exc))
         case Taken():
@@ -293,10 +292,12 @@ def as_api_error(exc: Exception, request: Request) -> ApiError:
             return ApiError(500, str(exc))
         case BadReference():
             return ApiError(400, f"invalid reference format: {exc}")
+        case ImageNotFound():
+            return ApiError(404, str(exc), errorcodes.NO_SUCH_IMAGE)
         case ImageError():
             return ApiError(image_status(exc), str(exc))
         case NoSuchContainer():
-            return ApiError(404, str(exc))
+            return ApiError(404, str(exc), "no-such-container")
         case ZygoteLost():
             return ApiError(503, str(exc))
         case NoLog():  # Compose goes on with the other containers at this status

@@ -93,7 +93,7 @@ class Gate:
             )
         except (ApiError, SpecError) as exc:
             error = as_api_error(exc, request)
-            answer = error_response(error.status, str(error))
+            answer = error_response(error.status, str(error), error.code)
         return _with_advice(answer) if isinstance(answer, Response) else answer
 
     async def _respond(self, request: Request, token: str) -> Answer:

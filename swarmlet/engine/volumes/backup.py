@@ -22,7 +22,7 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.engine.errors import Conflict
+from swarmlet.engine.errors import Conflict, NoSpace
 from swarmlet.engine.files import archives
 from swarmlet.engine.files.archives import Send
 from swarmlet.engine.files.rootfs import Folder, look
@@ -231,7 +231,7 @@ async def send_backup(
             return await _send_snapshot(volumes, supervisor, view, send)
         except NoRoom as exc:
             if writers_of(supervisor, data) and not may_pause_throughout:
-                raise Conflict(
+                raise NoSpace(
                     f"it is in use, and {exc.strerror}: free some space, or give --pause to "
                     "keep its containers paused for the whole backup"
                 ) from None
