@@ -24,7 +24,7 @@ async def test_each_refusal_has_its_code_also_from_another_node(api):
         ("out-of-sequence", "POST", "/services/web/update?version=0", SERVICE),
         ("immutable", "POST", f"/secrets/key/update?version={version}", SECRET | {"Data": "Yg=="}),
         ("no-such-service", "GET", "/services/none", None),
-        ("no-such-volume", "GET", "/swarmlet/nodes/h1/volumes/none/archive?stale=1", None),
+        ("no-such-volume", "GET", "/swarmlet/nodes/h1/volumes/none/contents", None),
         ("no-such-node", "GET", "/swarmlet/nodes/none/volumes/none/archive", None),
         ("no-such-image", "GET", "/images/none/json", None),
         ("unknown-route", "GET", "/swarmlet/none", None),
