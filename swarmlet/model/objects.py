@@ -72,6 +72,7 @@ class Table(enum.StrEnum):
     FLEET_REVISION = "fleet_revision"
     ROLLOUT = "rollout"
     FLEET_TOKEN = "fleet_token"
+    VOLUME_OPERATION = "volume_operation"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -96,6 +97,7 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.FLEET_REVISION: 25,
     Table.ROLLOUT: 25,
     Table.FLEET_TOKEN: 26,
+    Table.VOLUME_OPERATION: 26,
 }
 
 
@@ -639,6 +641,36 @@ class Binding:
     #: The targets of cancelled moves that may still have a copy, each with the id of its move.
     cancelled: Mapping[NodeId, str] = frozendict()
     directories: tuple[str, ...] = ()  # of the node, which bind the replica as *volumes* do
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VolumeOperation:
+    """A move or a conversion of a volume, which the leader carries out (addons/volumes)."""
+
+    table: ClassVar[Table] = Table.VOLUME_OPERATION
+
+    id: str
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    volume: str = ""
+    action: str = ""  # "move", "cancel-move" or "update"
+    arguments: Mapping[str, str] = frozendict()  # by their names in the API
+    state: str = "running"  # then perhaps "cancelling"; at last "done", "failed" or "cancelled"
+    error: str = ""
+    #: What its process has found before it changed anything, and needs to resume or to undo it.
+    source: str = ""
+    target: str = ""
+    volumes: tuple[str, ...] = ()
+    #: For those who follow it.
+    notes: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+    copied: int = 0
+    size: int = 0  # bytes of the copy that is being made; 0 between copies
+
+    @property
+    def is_active(self) -> bool:
+        return self.state in ("running", "cancelling")
 
 
 def binding_id(service: str, slot: int) -> str:
@@ -1257,4 +1289,5 @@ Object: TypeAlias = (
     | FleetRevision
     | Rollout
     | Upgrade
+    | VolumeOperation
 )
