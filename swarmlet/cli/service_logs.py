@@ -33,6 +33,13 @@ log_options = add_options(
         default="",
         help="Show what came after a time, such as 2026-01-02T13:23:37Z or 10m.",
     ),
+    Option("--until", default="", help="Show what came before a time."),
+    Option(
+        "--grep",
+        default="",
+        metavar="TEXT",
+        help="Show only the lines that contain this text, in any case. --tail then counts those.",
+    ),
     Option("-t", "--timestamps", is_flag=True, help="Show timestamps."),
     Option(
         "-c",
@@ -66,6 +73,7 @@ def logs(app: App, name: str, **options: Any) -> None:
     """Show the logs of all tasks of a service, or of one task.
 
     swarmlet service logs --follow web
+    swarmlet service logs --since 24h --grep "order 4711" web
     """
     try:
         found = app.client.get(f"/services/{name}")
@@ -91,6 +99,7 @@ def show_logs(
     since: str,
     timestamps: bool,
     until: str = "",
+    grep: str = "",
     part: str = "",
     **options: bool,
 ) -> None:
@@ -104,6 +113,7 @@ def show_logs(
         "until": moment(until),
         "details": True,
         "container": part,
+        "grep": grep if grep or until else None,
     }
     terminal = bool(template.get("ContainerSpec", {}).get("TTY"))
     names = _Names(app, options, of_service=path.startswith("/services/"))

@@ -9,12 +9,14 @@ import pytest
 import trio
 import trio.testing
 
+from swarmlet.api.containers import logsearch
 from swarmlet.api.containers.logoptions import (
     LogOptions,
     read_runs,
     write_details,
     write_runs,
 )
+from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.docker.multiplexing import (
     STDERR,
     STDOUT,
@@ -28,6 +30,7 @@ from swarmlet.engine.taskids import sidecar_id
 from swarmlet.http.exchange import Peer
 from swarmlet.http.upstream import Upstream
 from swarmlet.model import (
+    NAMESPACE,
     NodeId,
     Outcome,
     Replicated,
@@ -493,3 +496,71 @@ async def test_lines_of_side_cars_have_their_name_and_can_be_chosen(api: Api) ->
     first = next(iter(api.fake.cluster.state.tasks))
     reply = await api.call("GET", f"/tasks/{first}/logs?{ALL}&container=proxy")
     assert lines(reply.text) == ["passed on"]
+
+
+async def test_a_search_runs_on_the_nodes_and_its_tail_counts_what_is_found(web: Api) -> None:
+    for number in range(600):
+        node, text = (H1, H2, H3)[number % 3], "\x1b[31mGRÜSSE\x1b[0m to" if number < 9 else "no"
+        write(web, node, f"{text} {number}", at=NOW + number)
+
+    async def found(query: str) -> list[int]:
+        reply = await web.call("GET", f"/services/web/logs?{ALL}&{query}")
+        return [int(line.split()[-1]) for line in lines(reply.text)]
+
+    assert await found("grep=+to") == list(range(9)), "the manager searches for nodes of 1.0.0"
+    draft = Draft(web.fake.cluster.state)
+    for row in draft.state.nodes.values():
+        draft.put(dataclasses.replace(row, facts=dataclasses.replace(row.facts, schema=SCHEMA)))
+    web.fake.cluster.commit(draft)
+    assert await found("grep=gr%C3%BC%C3%9Fe+to") == list(range(9))
+    assert await found("grep=+to&tail=1") == [6, 7, 8]
+    assert await found(f"grep=+to&since={NOW + 2}&until={NOW + 4}") == [2, 3, 4]
+    assert await found(f"grep=&until={NOW + 299}&tail=2") == list(range(294, 300))
+    assert await found("grep=nothing") == []
+    web.fake.unreachable.add(H2)
+    reply = await web.call("GET", f"/services/web/logs?{ALL}&grep=nothing")
+    assert "the log on h2 (10.0.0.2) is not whole" in reply.text.decode(errors="replace")
+    assert (await web.call("GET", f"/services/web/logs?{ALL}&grep=a%0Ab")).status == 400
+
+
+@pytest.mark.parametrize("bytes_max", [1, 1000, 1 << 20])
+async def test_a_search_follows_without_a_gap_or_a_line_twice(monkeypatch, bytes_max: int) -> None:
+    monkeypatch.setattr(logsearch, "TAIL_BYTES_MAX", bytes_max)
+    log = [("stdout", timestamp(NOW + n // 4), [b"hit %d\n" % n, b"miss\n"]) for n in range(30)]
+
+    async def read(options: LogOptions):
+        for entries in log if options.follow else log[:22]:
+            if entries[1] >= timestamp(options.since):
+                yield [entries]
+
+    async def open_logs(options: LogOptions):
+        return [read(options)]
+
+    pieces = logsearch.search(open_logs, LogOptions(grep="HIT", tail=12, follow=True))
+    found = [line async for piece in pieces for _, _, some in piece for line in some]
+    assert found == [b"hit %d\n" % n for n in range(10, 30)]
+
+
+def test_a_text_is_found_where_the_log_has_split_a_long_line() -> None:
+    matcher = logsearch.Matcher("needle")
+    assert matcher.matching([("stdout", "1", [b"a nee"])]) == []
+    rest = [("stderr", "2", [b"dle\n"]), ("stdout", "2", [b"dle\n", b"dle\n"])]
+    assert matcher.matching(rest) == [("stdout", "2", [b"dle\n"])]
+
+
+async def test_a_stack_has_the_logs_of_its_services_only(api: Api) -> None:
+    for name, stack in ("shop_web", "shop"), ("shop_db", "shop"), ("till_web", "till"):
+        spec = {"Name": name, "Labels": {NAMESPACE: stack}, "TaskTemplate": SPEC["TaskTemplate"]}
+        await api.call("POST", "/services/create", spec)
+    api.fake.run_containers()
+    state = api.fake.cluster.state
+    for task in state.tasks.values():
+        name, supervisor = (
+            state.services[task.service].spec.name,
+            api.fake.nodes[task.node].supervisor,
+        )
+        (id_,) = (one for one in supervisor.containers if task.id in one)
+        supervisor.write(id_, name, at=NOW + len(name))
+    reply = await api.call("GET", f"/swarmlet/stacks/shop/logs?{ALL}")
+    assert lines(reply.text) == ["shop_db", "shop_web"]
+    assert (await api.call("GET", f"/swarmlet/stacks/none/logs?{ALL}")).status == 404

@@ -1,4 +1,4 @@
-"""Logs of a service: the asked manager reads them from the tasks' nodes and merges by time.
+"""Logs of a service or stack: the asked manager reads them from the nodes and merges by time.
 
 One source a task: the supervisor here, or that of its node (nodelogs.py). Each holds a bounded
 piece, and a node has a time limit, so one that is away never holds up the rest: it is named on
@@ -11,11 +11,10 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing, closing, suppress
 from dataclasses import replace
 from functools import partial
-from operator import itemgetter
 
 import trio
 
@@ -32,6 +31,7 @@ from swarmlet.api.containers.logoptions import (
     parse_log_options,
     read_runs,
 )
+from swarmlet.api.containers.logsearch import Matcher, new_in
 from swarmlet.api.containers.queries import read_task
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.http.call import Call, OnAnyManager, Route
@@ -55,7 +55,8 @@ from swarmlet.docker.multiplexing import (
 from swarmlet.docker.times import parse_timestamp, timestamp
 from swarmlet.http.exchange import Answer, ApiError, Query, Send, Streamed
 from swarmlet.http.upstream import Broken
-from swarmlet.manager.errors import SpecError
+from swarmlet.manager import levels
+from swarmlet.manager.errors import NotFound, SpecError
 from swarmlet.manager.view import View
 from swarmlet.model import (
     CONTAINER_NAME,
@@ -105,20 +106,6 @@ def _note(text: str, at: str = "") -> Entries:
     return "stderr", at or timestamp(time.time()), [f"{text}\n".encode()]
 
 
-_TIME, _LINES = itemgetter(1), itemgetter(2)
-
-
-def _new_in(piece: list[Entries], place: LogPlace) -> list[Entries]:
-    """Return what of *piece* was not read before, and go on to its end."""
-    if place.are_new(list(map(_TIME, piece)), map(len, map(_LINES, piece))):
-        return piece
-    return [
-        (stream, at, some[known:])
-        for stream, at, some in piece
-        if (known := place.known(at, len(some))) < len(some)
-    ]
-
-
 def _moment_of(place: LogPlace) -> float | None:
     """None if it has no time, or what a damaged log had in the place of one."""
     with suppress(SpecError):
@@ -139,8 +126,9 @@ def _parse_places(query: Query) -> dict[str, int]:
 class _Runs:
     """Makes the lines of what one answer for a source brings, but for those that were shown."""
 
-    def __init__(self, options: LogOptions, place: LogPlace) -> None:
-        self._options, self._place = options, place
+    def __init__(self, options: LogOptions, place: LogPlace, grep: str) -> None:
+        """*grep*: what to search for here, because the source's node does not."""
+        self._options, self._place, self._matcher = options, place, Matcher(grep)
         self._frames = FrameReader()
         self.details = b""
         self.problem = ""
@@ -154,7 +142,7 @@ class _Runs:
             self.problem = str(exc)
             return []
         self.details = details or self.details
-        return _new_in(piece, self._place) if piece else piece
+        return self._matcher.matching(new_in(piece, self._place)) if piece else piece
 
 
 class ServiceLogs:
@@ -162,10 +150,13 @@ class ServiceLogs:
 
     _nodes: NodeLogs  # while it produces
 
-    def __init__(self, call: Call, options: LogOptions, service: Service | None) -> None:
+    def __init__(
+        self, call: Call, options: LogOptions, is_meant: Callable[[Service], bool] | None
+    ) -> None:
+        """*is_meant* chooses the services whose later tasks are followed too."""
         self._call = call
         self._options = options
-        self._service = service
+        self._is_meant = is_meant
         self._merge = Merge(time_limit=ORDER_SECONDS if options.follow else float("inf"))
         self._asked: set[TaskId] = set()
         self._crowds: Counter[NodeId] = Counter()  # of the tasks that are asked for at once
@@ -174,12 +165,8 @@ class ServiceLogs:
         self._places = _parse_places(call.request.query)
         self._left_at = max(self._places.values(), default=0)  # the client has read up to there
 
-    def is_terminal(self, tasks: Iterable[Task]) -> bool:
+    def is_terminal(self, templates: Iterable[TaskTemplate | None]) -> bool:
         """Whether there are no frames. Clients go by the spec of what they asked for, as it is."""
-        if self._service is not None:
-            templates: list[TaskTemplate | None] = [self._service.spec.task]
-        else:
-            templates = [_view(self._call).state.template_of(task) for task in tasks]
         self._terminal = any(t.container.tty for t in templates if t is not None)
         return self._terminal
 
@@ -199,7 +186,7 @@ class ServiceLogs:
                 await wait_in_crowd()  # each begins with a thread
             if follow:  # there is no end to say it at
                 await self._warn_of_the_rest(send, tasks, shown)
-            if follow and self._service is not None:
+            if follow and self._is_meant is not None:
                 nursery.start_soon(self._watch_for_tasks, nursery)
             else:
                 self._merge.close()
@@ -233,11 +220,11 @@ class ServiceLogs:
 
     async def _watch_for_tasks(self, nursery: trio.Nursery) -> None:
         """Follow also the tasks that come later: replacements, and more replicas."""
-        assert self._service is not None
+        assert self._is_meant is not None
         while True:
             await trio.sleep(NEW_TASKS_SECONDS)
             await wait_in_crowd()
-            tasks = tasks_of(_view(self._call), self._service)
+            tasks = tasks_of(_view(self._call), self._is_meant)
             self._asked.intersection_update([task.id for task in tasks])
             for task in tasks:
                 if task.id not in self._asked and len(self._merge) < SOURCES_MAX:
@@ -284,7 +271,10 @@ class ServiceLogs:
         pieces = 2 * sources if options.follow else sources  # that wait here (nodelogs.py)
         piece_bytes = max(PIECE_BYTES_MIN, PIECES_BYTES // pieces)
         part_bytes = min(piece_bytes // PARTS, PART_BYTES_MAX)
-        runs = _Runs(options, source.place)
+        node, grep = _view(self._call).state.nodes.get(source.task.node), ""
+        if options.grep is not None and node and node.facts.schema < levels.RELEASE_1_1:
+            options, grep = replace(options, tail=None, grep=None), options.grep
+        runs = _Runs(options, source.place, grep)
         try:
             log = self._read(source, replace(options, piece_bytes=piece_bytes))
             async with aclosing(log):
@@ -306,7 +296,11 @@ class ServiceLogs:
             return NO_CONTAINER if kind is Kind.ABSENT else why
         source.place.end()
         # Only an answer that nothing was left out of shows that the container said nothing.
-        is_whole = options.stdout and options.stderr and not (options.since or options.until)
+        is_whole = (
+            options.stdout
+            and options.stderr
+            and not (options.since or options.until or options.grep)
+        )
         if is_whole and not source.place.time and not options.follow:
             return NO_CONTAINER
         return ""
@@ -365,7 +359,8 @@ class ServiceLogs:
             return
         if kept_of.at < self._left_at and source_name(task.id, source.name) in self._places:
             return  # the client has followed it to its end
-        kept = list(kept_of.log_tail)
+        text = (options.grep or "").casefold()
+        kept = [line for line in kept_of.log_tail if text in line.casefold()]
         if options.tail is not None:
             kept = kept[max(0, len(kept) - options.tail) :]
         if options.stdout and kept:
@@ -404,9 +399,10 @@ class ServiceLogs:
         return make_writer(self._options, details, terminal=self._terminal, mark=mark.encode())
 
 
-def tasks_of(view: View, service: Service) -> list[Task]:
-    """The tasks of *service* that ever had a node, newest first."""
-    tasks = [t for t in view.state.tasks.values() if t.service == service.id and t.node]
+def tasks_of(view: View, is_meant: Callable[[Service], bool]) -> list[Task]:
+    """The tasks of those services that ever had a node, newest first."""
+    services = {one.id for one in view.state.services.values() if is_meant(one)}
+    tasks = [t for t in view.state.tasks.values() if t.service in services and t.node]
     return sorted(tasks, key=lambda task: task.created_at, reverse=True)
 
 
@@ -431,23 +427,48 @@ def _described(node: Node | None, task: Task) -> str:
 
 async def service_logs(call: Call) -> Answer:
     service = find_service(_view(call).state, call.params["id"])
-    return _answer(call, service, tasks_of(_view(call), service))
+    return _answer_for_all(call, lambda one: one.id == service.id, [service.spec.task])
+
+
+async def stack_logs(call: Call) -> Answer:
+    """Always in frames: only some of its services may have a terminal."""
+
+    def is_meant(service: Service) -> bool:
+        return service.spec.labels.get(NAMESPACE) == call.params["name"]
+
+    if not any(map(is_meant, _view(call).state.services.values())):
+        raise NotFound("stack", call.params["name"])
+    return _answer_for_all(call, is_meant, [])
+
+
+def _answer_for_all(
+    call: Call, is_meant: Callable[[Service], bool], templates: Sequence[TaskTemplate]
+) -> Answer:
+    return _answer(call, is_meant, tasks_of(_view(call), is_meant), templates)
 
 
 async def logs_of_task(call: Call) -> Answer:
     # Only the leader knows the ids of a task's earlier containers: NotFound hands those to it.
     row = find_row(_view(call), call.params["id"])
-    return _answer(call, None, [row.task] if row.task.node else [], of=row.source)
+    tasks = [row.task] if row.task.node else []
+    return _answer(call, None, tasks, map(_view(call).state.template_of, tasks), of=row.source)
 
 
-def _answer(call: Call, service: Service | None, tasks: list[Task], *, of: str = "") -> Answer:
+def _answer(
+    call: Call,
+    is_meant: Callable[[Service], bool] | None,
+    tasks: list[Task],
+    templates: Iterable[TaskTemplate | None],
+    *,
+    of: str = "",
+) -> Answer:
     options = parse_log_options(call.request.query)
     known = {name for task in tasks for name in names_of(_view(call).state, task).values()}
     if options.container and tasks and options.container not in known:
         there = ", ".join(sorted(known))
         raise ApiError(404, f"no container is called {options.container!r}; there are {there}")
-    logs = ServiceLogs(call, options, service)
-    terminal = logs.is_terminal(tasks)
+    logs = ServiceLogs(call, options, is_meant)
+    terminal = logs.is_terminal(templates)
     type_ = content_type(call.request.version, terminal=terminal)
 
     async def produce(send: Send) -> None:
@@ -460,5 +481,6 @@ def _answer(call: Call, service: Service | None, tasks: list[Task], *, of: str =
 ROUTES = (
     # What tasks write is as secret as their environment.
     Route("GET", "/services/{id}/logs", OnAnyManager(service_logs), Right.MANAGE, VIEWER),
+    Route("GET", "/swarmlet/stacks/{name}/logs", OnAnyManager(stack_logs), Right.MANAGE, VIEWER),
     Route("GET", "/tasks/{id}/logs", OnAnyManager(logs_of_task), Right.MANAGE, VIEWER),
 )

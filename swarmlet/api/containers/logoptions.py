@@ -19,6 +19,7 @@ from swarmlet.util.records import dataclass
 LAST_MOMENT = 253_402_000_000
 #: Smaller pieces of a log would cost more time than their lines do.
 PIECE_BYTES_MIN = 4096
+GREP_CHARACTERS_MAX = 1000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,6 +35,8 @@ class LogOptions:
     joined: bool = False  # lines may share a frame; Docker's libraries take a frame for a line
     container: str | None = None  # of a task's, by name; "" all, None: the client knows of one
     piece_bytes: int = READ_BYTES  # of the file at once: the manager holds a piece of each task
+    #: Only a task's lines with this text. Unless it is None, *tail* counts the lines found.
+    grep: str | None = None
 
     @property
     def since_time(self) -> datetime | None:
@@ -51,6 +54,9 @@ def parse_log_options(query: Query) -> LogOptions:
     if not (stdout or stderr):
         raise ApiError(400, "Bad parameters: you must choose at least one stream")
     since, until = (_parse_moment(query, name) for name in ("since", "until"))
+    grep = query.text("grep")
+    if len(grep) > GREP_CHARACTERS_MAX or "\n" in grep:
+        raise ApiError(400, f"grep: give one line of at most {GREP_CHARACTERS_MAX} characters")
     return LogOptions(
         follow=query.flag("follow"),
         stdout=stdout,
@@ -64,6 +70,7 @@ def parse_log_options(query: Query) -> LogOptions:
         joined=query.flag("joined") and not query.flag("details"),
         container=query.text("container") if query.has("container") else None,
         piece_bytes=max(_parse_count(query.text("piece")) or READ_BYTES, PIECE_BYTES_MIN),
+        grep=grep if query.has("grep") else None,
     )
 
 
@@ -95,7 +102,8 @@ def write_query(options: LogOptions) -> str:
         "container": options.container or "",
         "piece": options.piece_bytes,
     }
-    return urlencode({name: value for name, value in values.items() if value != ""})
+    given = {name: value for name, value in values.items() if value != ""}
+    return urlencode(given if options.grep is None else {**given, "grep": options.grep})
 
 
 def write_details(details: Mapping[str, str]) -> bytes:

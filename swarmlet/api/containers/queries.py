@@ -63,6 +63,7 @@ lazy from swarmlet.api.containers.logoptions import (
     write_entries,
     write_runs,
 )
+lazy from swarmlet.api.containers.logsearch import search
 lazy from swarmlet.api.convert.containers import (
     Around,
     health_of,
@@ -294,7 +295,8 @@ async def read_task(node: LocalNode, id_: str, options: LogOptions) -> AsyncGene
     if not states:
         raise NotFound("container of task", id_)
     details = states[-1].spec.log.attributes
-    for log in await open_logs(node, states, options):
+    opened = partial(open_logs, node, states)
+    for log in await opened(options) if options.grep is None else [search(opened, options)]:
         async with aclosing(log) as pieces:
             async for piece in pieces:
                 yield _emptied(write_runs, options, piece, details)
