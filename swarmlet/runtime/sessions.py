@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import signal
 import struct
 import termios
 from collections.abc import Awaitable, Callable
@@ -25,6 +26,14 @@ def _stream_of(fd: int) -> trio.lowlevel.FdStream:
     # Trio restores the mode when it closes, also for the zygote's copy, which must never block.
     os.set_blocking(fd, False)
     return trio.lowlevel.FdStream(fd)
+
+
+def _hang_up_session(leader: int) -> None:
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))) if leader > 0 else ():
+        with suppress(OSError):  # it has ended meanwhile
+            if os.getsid(pid) == leader:
+                os.kill(pid, signal.SIGHUP)
+                os.kill(pid, signal.SIGCONT)
 
 
 class TerminalStream(trio.abc.Stream):
@@ -125,6 +134,13 @@ class Session:
             await self.stdin.aclose()
             if self._end_input is not None:
                 await self._end_input()
+
+    async def hang_up(self) -> None:
+        """Close the terminal, and send SIGHUP to each process of its session, as at a logout."""
+        with trio.CancelScope(shield=True):
+            # The kernel tells only the foreground, and not every shell tells its jobs.
+            await trio.to_thread.run_sync(_hang_up_session, self.pid)
+            await self.aclose()
 
     async def aclose(self) -> None:
         """Let go of the streams; the process goes on."""

@@ -1,6 +1,6 @@
 """`docker exec`: a further process in a container, its streams over an upgrade.
 
-POST /containers/{id}/exec    remember what shall run
+POST /containers/{id}/exec    remember what shall run; a terminal with `HangUp` ends with its client
 POST /exec/{id}/start         run it; the connection becomes its streams (101), or with Detach not
 POST /exec/{id}/resize        the size of its terminal
 GET  /exec/{id}/json          whether it runs, and its exit code
@@ -105,6 +105,7 @@ async def create_exec(call: Call) -> Answer:
         keys=keys,
         privileged=privileged,
     )
+    exec_.hangs_up = terminal and fields.flag("HangUp")
     if user or own.user.group or own.user.user != User().user:
         exec_.user = f"{named.user}:{named.group}".removesuffix(":")
     tell(call.node, found, f"exec_create: {' '.join(args)}", execID=exec_.id)
@@ -178,17 +179,22 @@ async def start_exec(call: Call) -> Answer:
             call.start_soon(_drain, call, exec_, session)
             return
         stdout, stderr = exec_.outputs
-        keys = (exec_.keys or read_keys("")) if process.terminal else b""
+        keys = (exec_.keys or read_keys("")) if process.terminal and not exec_.hangs_up else b""
         wanted = Wanted(
             stdin=exec_.with_stdin, stdout=stdout, stderr=stderr, keys=keys, framed=framed
         )
         try:
             end = await carry(raw, session, wanted, ended=partial(_note_end, call, exec_))
         except ClientLeft:
+            if exec_.hangs_up:
+                call.start_soon(_hang_up, call, exec_, session)
+                return
             # As with Docker: a migration must not end in the middle because ssh did.
             call.start_soon(_drain, call, exec_, session, UNHEARD_BYTES_MAX)
             return
         except BaseException:
+            if exec_.hangs_up:
+                await session.hang_up()
             await _let_go(exec_, session)
             raise
         if end is None:
@@ -232,6 +238,12 @@ async def _let_go(exec_: Exec, session: Session) -> None:
     exec_.session = None
     with trio.CancelScope(shield=True):
         await session.aclose()
+
+
+async def _hang_up(call: Call, exec_: Exec, session: Session) -> None:
+    exec_.session = None
+    await session.hang_up()
+    _note_end(call, exec_, await session.wait())
 
 
 async def _outlast(session: Session) -> None:

@@ -43,6 +43,7 @@ class Exec:
     outputs: tuple[bool, bool] = (True, True)
     keys: bytes = b""  # that detach, if its client has named any
     privileged: bool = False
+    hangs_up: bool = False  # its processes get SIGHUP when its client has left
     user: str = ""  # if it names one, or its container another than the default
     session: Session | None = None
     pid: int = 0  # stays after its end, as with Docker
