@@ -109,7 +109,7 @@ async def serve_local(
 
         async def as_admin(request: Request) -> Answer:
             # Only changes are recorded with a name, and to look one up may ask a directory server.
-            name = await _name_of(uid) if request.method != "GET" else f"uid {uid}"
+            name = await _name_of(pid, uid) if request.method != "GET" else f"uid {uid}"
             return await respond(replace(request, caller=Caller(name, UserRole.ADMIN, Via.SOCKET)))
 
         answer = as_admin if is_root else respond
@@ -118,9 +118,17 @@ async def serve_local(
     await accept_forever(listener, serve)
 
 
-async def _name_of(uid: int) -> str:
+def _is_own_child(pid: int) -> bool:
+    with suppress(OSError):
+        _, parent, *_ = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+        return int(parent) == os.getpid()
+    return False
+
+
+async def _name_of(pid: int, uid: int) -> str:
+    """The daemon's own processes, such as that of a fleet, act for the swarm and not for root."""
     if uid == 0:
-        return "root"
+        return "swarmlet" if _is_own_child(pid) else "root"
     with trio.move_on_after(LOOKUP_SECONDS), suppress(KeyError):
         return (await trio.to_thread.run_sync(_account_of, uid, abandon_on_cancel=True)).pw_name
     return f"uid {uid}"

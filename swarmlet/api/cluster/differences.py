@@ -44,6 +44,7 @@ from swarmlet.model import (
     User,
 )
 from swarmlet.model.backups import SCHEDULE_ID
+from swarmlet.model.fleet import SOURCE, parse_order_id
 from swarmlet.model.proxies import write_proxy
 from swarmlet.model.users import Caller, Via
 from swarmlet.util.records import dataclass
@@ -97,6 +98,9 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             return row.id, {"Receiver": _Hidden(row.url), "SilencedUntil": silences}
         case Upgrade():
             return "swarmlet", {"Version": row.release, "Phase": str(row.phase), "Hold": row.hold}
+        case FollowedStack() if row.source == SOURCE:  # its credentials are the order's files
+            revision, _, variables = parse_order_id(row.settings["ID"])
+            return row.id, {"HubRevision": revision, "Variables": _Hidden(variables)}
         case FollowedStack():
             hidden = {"Credentials": _Hidden(dict(row.credentials))} if row.credentials else {}
             timing = {"Every": row.every, "Window": row.window, "CorrectDrift": row.corrects_drift}
@@ -113,7 +117,9 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             limits = {"Site": row.site, "Labels": dict(row.labels), "Uses": row.uses_max or None}
             return row.short_id, limits | {"ExpiresAt": timestamp(row.expires_at)}
         case Rollout():
-            return row.id, {"Revision": row.number, "Phase": str(row.phase)}
+            skipped = sorted(site for site, at in row.reverted.items() if at <= row.serial)
+            settings = {"Revision": row.number, "Phase": str(row.phase), "Reason": row.message}
+            return row.id, settings | {"Skipped": ", ".join(skipped)}
         case IssuerKey():
             until = timestamp(row.valid_until) if row.valid_until else ""
             return row.id, {"Root": _Hidden(row.certificate), "ValidUntil": until}
@@ -144,7 +150,7 @@ def _entries(draft: Draft, caller: Caller, now: float) -> Iterator[HistoryEntry]
                 continue
         elif after:
             action, differences = "create", differences_between({}, _summary(new, after[1]))
-        elif before and not isinstance(old, Invitation | FleetToken):  # used up, or expired
+        elif before and not _has_run_out(old, caller, now):
             action = "remove"
         else:
             continue
@@ -159,11 +165,18 @@ def _entries(draft: Draft, caller: Caller, now: float) -> Iterator[HistoryEntry]
             detail=caller.detail,
             action=action,
             kind=table.value,
-            object_id="" if isinstance(new, Invitation) else id_,
+            object_id="" if isinstance(new or old, Invitation) else id_,
             name=(after or before or ("", {}))[0],
             differences=tuple(differences[:DIFFERENCES_MAX]),
             omitted=max(0, len(differences) - DIFFERENCES_MAX),
         )
+
+
+def _has_run_out(old: object, caller: Caller, now: float) -> bool:
+    """Whether a token was deleted because it is used up or has expired."""
+    if isinstance(old, Invitation):
+        return caller.via is Via.ANONYMOUS or old.expires_at <= now
+    return isinstance(old, FleetToken)
 
 
 def _verb(old: object, new: object) -> str:
