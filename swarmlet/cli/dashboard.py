@@ -1,9 +1,13 @@
-"""`swarmlet dashboard`: enable, disable, status, invite, ca."""
+"""`swarmlet dashboard`: enable, disable, status, invite, invitations, ca."""
 
 from __future__ import annotations
 
+lazy from urllib.parse import quote
+
 from swarmlet.cli.app import App, Failure, complain, emit
+from swarmlet.cli.common import format_option, quiet_option
 from swarmlet.cli.declare import Choice, command, option, pass_app
+from swarmlet.cli.output import show
 from swarmlet.cli.proxies import (
     domain_option,
     explain_root,
@@ -15,6 +19,7 @@ from swarmlet.cli.proxies import (
     troubles_of,
     wait_for_nodes,
 )
+lazy from swarmlet.cli.history import when
 lazy from swarmlet.model.proxies import parse_listen
 lazy from swarmlet.streams.addresses import format_address
 
@@ -97,6 +102,28 @@ def invite(app: App, role: str) -> None:
     swarmlet dashboard invite --role operator
     """
     emit(_invitation(app, _address(app, _enabled(app)), role))
+
+
+@command()
+@option("--revoke", default="", metavar="ID", help="Make the link of this invitation stop working.")
+@format_option
+@quiet_option
+@pass_app
+def invitations(app: App, revoke: str, format_: str, quiet: bool) -> None:
+    """List the invitations that can still be used, or revoke one.
+
+    swarmlet dashboard invitations
+    """
+    if revoke:
+        app.client.delete(f"/swarmlet/invitations/{quote(revoke, safe='')}")
+        emit(revoke)
+        return
+    rows = [
+        {**one, "By": one["By"] or "root", "Expires": when(one["ExpiresAt"])}
+        for one in app.client.get("/swarmlet/invitations")
+    ]
+    columns = ("ID", "ID"), ("ROLE", "Role"), ("INVITED BY", "By"), ("EXPIRES", "Expires")
+    show(rows, columns, format_, quiet=quiet)
 
 
 @command()

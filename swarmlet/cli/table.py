@@ -285,6 +285,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "disable": ("dashboard:disable", "Stop the dashboard"),
             "status": ("dashboard:status", "Show its address and its certificate's fingerprint"),
             "invite": ("dashboard:invite", "Print a one-time link that creates a user"),
+            "invitations": ("dashboard:invitations", "List or revoke those links"),
             "ca": ("dashboard:ca", "Print the root that signs its certificate"),
         },
     ),

@@ -15,6 +15,7 @@ from swarmlet.manager.errors import Conflicting, Denied, NotFound
 from swarmlet.manager.view import View
 from swarmlet.model import ApiToken, Invitation, Table, User
 from swarmlet.model.users import UserRole
+from swarmlet.util.numerals import SHORT_ID
 
 USERS_MAX: Final = 200
 TOKENS_MAX: Final = 20  # of one user
@@ -112,8 +113,21 @@ def find_invitation(view: View, digest: str) -> Invitation:
     """Raises Denied."""
     invitation: Invitation | None = view.state.find(Table.INVITATION, digest)
     if invitation is None or invitation.expires_at <= view.now:
-        raise Denied("this invitation has been used or has expired; ask an admin for another one")
+        raise Denied("this invitation is used, revoked or expired; ask an admin for another one")
     return invitation
+
+
+def revoke_invitation(view: View, draft: Draft, short_id: str) -> None:
+    found = [one for one in open_invitations(view) if one.id[:SHORT_ID] == short_id]
+    if not found:
+        raise NotFound("invitation", short_id)
+    draft.delete(found[0])
+
+
+def open_invitations(view: View) -> list[Invitation]:
+    """The oldest first."""
+    rows = view.state.rows(Table.INVITATION).values()
+    return sorted((one for one in rows if one.expires_at > view.now), key=lambda one: one.version)
 
 
 def accept(view: View, draft: Draft, digest: str, user: User) -> None:

@@ -144,3 +144,25 @@ async def test_it_is_bounded_in_count_and_bytes(site, monkeypatch):
     big = copy.deepcopy(SPEC) | {"Name": "big", "Labels": {str(n): "x" * 4000 for n in range(10)}}
     assert (await site.ask(site.anna, "POST", "/services/create", big)).status == 201
     assert (await entries(site))[0]["Restorable"] is False
+
+
+async def test_invitations_are_listed_checked_and_revoked(site):
+    async def check(token):
+        asked = {"Token": token, "DryRun": True}
+        return (await site.call("POST", "/swarmlet/invitations/accept", asked)).status
+
+    invite = site.anna, "POST", "/swarmlet/invitations"
+    tokens = [
+        (await site.ask(*invite, {"Role": role})).json["Token"] for role in ("admin", "viewer")
+    ]
+    listed = await site.ask(site.anna, "GET", "/swarmlet/invitations")
+    assert [(one["Role"], one["By"]) for one in listed.json] == [
+        ("admin", "anna"),
+        ("viewer", "anna"),
+    ]
+    assert [await check(token) for token in tokens * 2] == [200] * 4
+    path = f"/swarmlet/invitations/{listed.json[0]['ID']}"
+    assert [(await site.ask(site.anna, "DELETE", path)).status for _ in range(2)] == [204, 404]
+    assert [await check(token) for token in tokens] == [403, 200]
+    last = (await entries(site))[0]
+    assert (last["Action"], last["Kind"], last["Name"]) == ("remove", "invitation", "admin")

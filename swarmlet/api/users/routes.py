@@ -11,7 +11,10 @@ POST   /swarmlet/users/{name}/tokens            {"Name", "TTL": nanoseconds} -> 
 DELETE /swarmlet/users/{name}/tokens/{token}
 DELETE /swarmlet/users/{name}/sessions/{id}     what the gate asks of the leader at a sign-out
 POST   /swarmlet/invitations                    {"Role"} -> {"Token", "ExpiresAt"}
-POST   /swarmlet/invitations/accept             {"Token", "Name", "Password"} -> as a sign-in
+GET    /swarmlet/invitations                    [{"ID", "Role", "By", "CreatedAt", "ExpiresAt"}]
+DELETE /swarmlet/invitations/{id}
+POST   /swarmlet/invitations/accept             {"Token", "Name", "Password"} -> as a sign-in;
+                                                {"Token", "DryRun": true} only checks the token
 
 A user without a password can only use API tokens. Calls that answer with a token are not repeated
 after the loss of a leader, because the token would have to be stored for that.
@@ -34,6 +37,7 @@ from swarmlet.http.exchange import Answer, ApiError, Response, json_response
 from swarmlet.manager import users
 from swarmlet.model import ApiToken, Invitation, Table, User
 from swarmlet.model.users import UserRole, check_name, check_password
+from swarmlet.util.numerals import SHORT_ID
 
 INVITATION_SECONDS: Final = 24 * 3600.0
 TOKEN_SECONDS_MAX: Final = 10 * 365 * 86400.0
@@ -167,10 +171,31 @@ async def invite(call: Call) -> Answer:
     return json_response({"Token": secret, "ExpiresAt": timestamp(invitation.expires_at)}, 201)
 
 
+async def list_invitations(call: Call) -> Answer:
+    return json_response(
+        [
+            {
+                "ID": one.id[:SHORT_ID],
+                "Role": str(one.role),
+                "By": one.by,
+                "CreatedAt": timestamp(one.created_at),
+                "ExpiresAt": timestamp(one.expires_at),
+            }
+            for one in users.open_invitations(call.view)
+        ]
+    )
+
+
+async def revoke_invitation(call: Call) -> None:
+    await call.control.change(partial(users.revoke_invitation, short_id=call.params["id"]))
+
+
 async def accept_invitation(call: Call) -> Response:
     fields = Fields(await call.request.body.json())
     digest = credentials.digest_of(fields.text("Token"))
     role = users.find_invitation(call.view, digest).role  # before the costly hash
+    if fields.flag("DryRun"):
+        return json_response({"Role": str(role)})
     name, password = fields.text("Name"), check_password(fields.text("Password"))
     fields.done()
     user = await _new_user(name, role, password)
@@ -198,6 +223,8 @@ ROUTES = tuple(
             SELF_OR_ADMIN,
         ),
         ("POST", "/swarmlet/invitations", invite, ADMIN),
+        ("GET", "/swarmlet/invitations", list_invitations, ADMIN),
+        ("DELETE", "/swarmlet/invitations/{id}", Once(revoke_invitation, 204), ADMIN),
         # The invitation is the proof, and the handler checks it.
         ("POST", "/swarmlet/invitations/accept", accept_invitation, ANYONE),
     )
