@@ -87,6 +87,7 @@ async def inspect(call: Call) -> Answer:
             "NextAt": timestamp(now + backups.seconds_until_due(row, now)),
             "CompleteAt": timestamp(row.complete_at) if row.complete_at else None,
             "VerifiedAt": timestamp(row.verified_at) if row.verified_at else None,
+            "IsRequested": not row.is_paused and (last is None or last.request != row.request),
             "Paused": row.is_paused,
             "RepositoryID": row.repository_id,
             "Included": row.included,

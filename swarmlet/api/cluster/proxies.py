@@ -40,6 +40,7 @@ from swarmlet.model.issuers import missing_library
 from swarmlet.model.proxies import (
     DASHBOARD,
     FUNCTIONS,
+    INGRESS,
     LEVEL,
     PROXIES,
     read_proxy,
@@ -52,6 +53,7 @@ lazy from swarmlet.manager import webroots
 lazy from swarmlet.manager.certificates import (
     dashboard_certificate,
     describe,
+    expiries,
     has_dashboard_names,
     left_out,
 )
@@ -117,6 +119,9 @@ async def inspect(call: Call) -> Answer:
             {"Host": host, "Error": error, "NextTry": timestamp(next_try) if next_try else ""}
             for host, error, next_try in describe(view.state, proxy, view.now)
         ]
+    if name == INGRESS:
+        ends = expiries(view.state)
+        document["ValidUntil"] = {host: timestamp(end) for host, end in ends.items()}
     if name == DASHBOARD:
         document |= _dashboard_certificate(call, proxy)
     return json_response(document)
