@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
 
 from swarmlet.cli.app import App, Failure, Misuse, complain, emit, progress
@@ -31,6 +32,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
+
+#: After a drain, for the tasks to start elsewhere. To copy a volume may take hours.
+SETTLE_SECONDS = 10.0
 
 
 COLUMNS = (
@@ -204,7 +208,8 @@ def update(
 ) -> None:
     """Change the availability, the role or the labels of a node.
 
-    With --availability drain it waits until the node's tasks have stopped.
+    With --availability drain it names what will stop, waits until the node's tasks have left, and
+    says whether the host can be switched off.
     Replicas with plain volumes on the node wait until it is active again, unless you give
     --move-volumes. Replicated volumes move by themselves.
 
@@ -225,7 +230,7 @@ def update(
     if move_volumes:
         move_all_off(app.client, document["ID"])
     if availability == "drain":
-        _warn_of_volumes(app, document["ID"], name)
+        _warn_of_stops(app, document["ID"], name)
     update_node(app, document, {k: v for k, v in changes.items() if v}, added, removed, witness)
     if witness == "true" and not app.client.get(f"/nodes/{document['ID']}").get("Witness"):
         raise Failure(f"node {name} is drained, but no witness: upgrade all managers first")
@@ -235,38 +240,31 @@ def update(
     if availability == "drain" and not detach:
         watch_drain(app.client, document["ID"], name, quiet=quiet)
         if not quiet:
-            _tell_of_copies(app, document["ID"], name)
+            _tell_of_power(app, document["ID"], name)
 
 
-def _tell_of_copies(app: App, node: str, name: str) -> None:
-    with suppress(ClientError):  # an older leader has none
-        volumes = app.client.get("/swarmlet/replicated-volumes")
-        left = [
-            one["Name"]
-            for one in volumes
-            if any(copy["NodeID"] == node for copy in one["Status"]["Copies"])
-        ]
-        if left:
-            progress(
-                f"{name} keeps its copies of {', '.join(left)} until other nodes have them; see "
-                "`swarmlet volume ls --all-nodes`"
-            )
+def _drain_plan(app: App, node: str) -> Any:
+    with suppress(ClientError):  # the drain goes on without it, as with a leader of 1.0.0
+        return app.client.get(f"/swarmlet/nodes/{node}/drain")
+    return None
 
 
-def _warn_of_volumes(app: App, node: str, name: str) -> None:
-    """Say before the drain which replicas will stop rather than move."""
-    bound = [
-        f"{service['Spec']['Name']}.{one['Slot']} "
-        f"({', '.join([*one['Volumes'], *one.get('Directories', ())])})"
-        for service in app.client.get("/services")
-        for one in service.get("Bindings") or ()
-        if one["NodeID"] == node
-    ]
-    if bound:
-        progress(
-            f"warning: these replicas have volumes on {name}, so they stop and wait until it is "
-            f"active again: {', '.join(bound)}"
-        )
+def _warn_of_stops(app: App, node: str, name: str) -> None:
+    for one in (_drain_plan(app, node) or {}).get("Effects", ()):
+        if one["Reason"]:
+            tasks = f"{one['Tasks']} task{'s' * (one['Tasks'] != 1)} of {one['Service']}"
+            progress(f"warning: {tasks} cannot run until {name} is active again: {one['Reason']}")
+
+
+def _tell_of_power(app: App, node: str, name: str) -> None:
+    deadline = time.monotonic() + SETTLE_SECONDS
+    while (plan := _drain_plan(app, node)) and plan["Waiting"] and time.monotonic() < deadline:
+        time.sleep(0.25)  # noqa: TID251 (the command line has nothing else to do)
+    if plan and plan["CanPowerOff"]:
+        progress("; ".join([f"{name} can be switched off", *plan["Warnings"]]))
+    elif plan:
+        reasons = "; ".join([*plan["Blockers"], *plan["Waiting"]])
+        progress(f"Do not switch {name} off yet: {reasons}. Repeat this command to check again.")
 
 
 def update_node(

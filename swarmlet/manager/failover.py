@@ -31,7 +31,7 @@ def why_no_takeover(
         if storage.is_name_taken(volume, id_):
             return f"it has a plain volume {volume.name}: back that up and remove it"
     versions = list(filter(None, (read_version(view.state, task) for task in tasks)))
-    load = _load_of(view, node) if any(map(_takes_room, versions)) else None
+    load = load_of(view, node) if any(map(_takes_room, versions)) else None
     for version in versions:
         if reason := why_unfit(view, node, version.needs) or _missing_image(view, node, version):
             return reason
@@ -60,7 +60,7 @@ def _takes_room(version: Version) -> bool:
     )
 
 
-def _load_of(view: View, node: Node) -> Load:
+def load_of(view: View, node: Node) -> Load:
     load = Load(node, known_devices=devices_of(view, node.id))
     for task in view.state.tasks.values():
         if task.node == node.id and is_wanted(task) and (version := read_version(view.state, task)):

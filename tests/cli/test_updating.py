@@ -202,4 +202,6 @@ def test_a_drain_names_the_replicas_that_will_stop(shell):
         say(shell, f"service create -d --replicas 3 --name {name} --mount {mount},dst=/a busybox")
     code, _, said = shell.type("swarmlet node update -d --availability drain h3")
     assert code == 0
-    assert said.endswith("on h3, so they stop and wait until it is active again: db.3 (a)\n")
+    assert said == (
+        "warning: 1 task of db cannot run until h3 is active again: its data is on this node: a\n"
+    )

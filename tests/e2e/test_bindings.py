@@ -92,7 +92,7 @@ async def test_a_replica_keeps_all_its_volumes_until_they_are_abandoned():
         assert "no replica of shop_db waits" in await said(
             h1, "service", "update", "--abandon-data", "shop_db"
         )
-        assert "stop and wait until it is active again: shop_db.1" in await set_availability(
+        assert "1 task of shop_db cannot run until h2 is active" in await set_availability(
             h2, "drain"
         )
         await h1.run("swarmlet", "service", "update", "--abandon-data", "shop_db.1")

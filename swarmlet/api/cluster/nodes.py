@@ -1,4 +1,4 @@
-"""/nodes: list, inspect, update, remove."""
+"""/nodes: list, inspect, update, remove; and what a drain means for a node."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from swarmlet.api.backend import NO_NODE
 from swarmlet.api.cluster.lookup import find_node
 from swarmlet.api.convert.node import read_node_spec, write_node
+from swarmlet.api.convert.quorum import spare_managers
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.filters import (
     Filters,
@@ -28,8 +29,9 @@ from swarmlet.http.exchange import (
     with_warning,
 )
 from swarmlet.manager.lookup import check_version
-from swarmlet.model import Node, NodeId
+from swarmlet.model import Availability, Node, NodeId, Role
 lazy from swarmlet.api.users.operators import with_availability
+lazy from swarmlet.manager.drainplan import plan_drain
 
 FILTERS = ("id", "label", "membership", "name", "node.label", "role")
 VALUES = {"membership": "accepted|pending", "role": "manager|worker"}
@@ -73,6 +75,39 @@ async def remove_node(call: Call) -> None:
     await call.control.remove_node(node.id, force=call.request.query.flag("force"))
 
 
+async def inspect_drain(call: Call) -> Answer:
+    """What a drain would stop or has stopped, and whether the host may be switched off now."""
+    view, leader, peers = call.view, _leader(call), raft_peers(call)
+    node = find_node(view.state, call.params["id"])
+    plan = plan_drain(view, node)
+    if node.role is Role.MANAGER and len(view.state.nodes) > 1:
+        managers = (one for one in view.state.nodes.values() if one.role is Role.MANAGER)
+        documents = [write_node(one, view, leader, peers) for one in managers]
+        for document in (one for one in documents if one["ID"] == node.id):
+            document["Status"]["State"] = "down"
+        if spare_managers(documents) < 0:
+            plan.blockers.append(
+                "the swarm would have no leader without this manager; first promote another "
+                "node, or bring a lost manager back"
+            )
+    for one in call.node.gossip_state.floating_ips():
+        if node.id in dict(one.holders) and one.standbys:
+            plan.waiting.append(f"the floating IP {one.address} is still here")
+    is_drained = node.spec.availability is Availability.DRAIN
+    return json_response(
+        {
+            "Effects": [
+                {"Service": one.service, "Tasks": one.tasks, "Reason": one.reason}
+                for one in plan.effects
+            ],
+            "Waiting": plan.waiting,
+            "Blockers": plan.blockers,
+            "Warnings": plan.warnings,
+            "CanPowerOff": is_drained and not (plan.waiting or plan.blockers),
+        }
+    )
+
+
 def _leader(call: Call) -> NodeId:
     """This node, unless it answers because there is no leader."""
     return call.node.status.node_id if call.known is None else NO_NODE
@@ -103,6 +138,7 @@ def _matches(node: Node, filters: Filters) -> bool:
 ROUTES = (
     Route("GET", "/nodes", list_nodes, Right.READ, VIEWER),
     Route("GET", "/nodes/{id}", inspect_node, Right.READ, VIEWER),
+    Route("GET", "/swarmlet/nodes/{id}/drain", inspect_drain, Right.MANAGE, VIEWER),
     Route("POST", "/nodes/{id}/update", Once(update_node), Right.MANAGE, OPERATOR),
     Route("DELETE", "/nodes/{id}", Once(remove_node), Right.MANAGE),
 )
