@@ -1183,6 +1183,9 @@ class StackRevision:
     backup: str = ""  # the ID of the backup that was made before its first change
     failed_tasks: tuple[FailedTask, ...] = ()
     incomplete_jobs: tuple[str, ...] = ()  # a rollback to it runs these, and no other job
+    #: The variables that its files took as empty; None if that is not known, as for one of 1.0.0.
+    unset: tuple[str, ...] | None = None
+    files: bytes = field(default=b"", repr=False)  # its source (model/stacksource.py)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
