@@ -20,6 +20,8 @@ IMAGE = "com.docker.stack.image"
 #: Of a secret or config that has taken the place of one with another content: the name in the file.
 #: What runs keeps the one that it has, so each content has a name of its own.
 FIRST_NAME = "swarmlet.stack.name"
+#: Of a config that stands for a file which services bind: its path, from the Compose file.
+BOUND_PATH = "swarmlet.stack.path"
 #: Of a service of manifests: the routes that its workload names. The others are of Ingresses.
 OWN_ROUTES = "swarmlet.stack.routes"
 #: The label by which Kubernetes finds the pods of an exported service. Several services that have
@@ -137,6 +139,11 @@ def first_name(row: Document) -> str:
     """What the file has called a secret or config."""
     spec = row["Spec"]
     return str((spec.get("Labels") or {}).get(FIRST_NAME, spec["Name"]))
+
+
+def name_in_file(stack: str, name: str, labels: Mapping[str, str]) -> str:
+    """The key of a secret or config in the Compose file, or the path that services bind."""
+    return labels.get(BOUND_PATH) or labels.get(FIRST_NAME, name).removeprefix(f"{stack}_")
 
 
 def _generation(full: str, name: str) -> int:

@@ -24,7 +24,8 @@ from swarmlet.model.secretenv import PLACEHOLDER
 from swarmlet.model.validation import check_service
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.exportnote import comparable
-from swarmlet.stack.labels import FIRST_NAME, is_same_image
+from swarmlet.stack.labels import FIRST_NAME, is_same_image, name_in_file
+from swarmlet.stack.settings import ARROW, Settings, changed_settings, settings_of, summary
 from swarmlet.stack.sidecars import all_containers, given_id, references
 from swarmlet.util.records import dataclass
 
@@ -87,7 +88,7 @@ def renamed(stack: Stack, kind: str, names: Mapping[str, str]) -> Stack:
 
 def find_changes(stack: Stack, present: Present, *, prune: bool) -> list[Change]:
     """In the order in which they are to be made. Raises SpecError with the API's path."""
-    changes = []
+    changes, writer = [], _Lines(stack, present)
     for kind in KINDS:
         there: Mapping[str, Document] = getattr(present, kind)
         wanted: Mapping[str, Document] = getattr(stack, f"{kind}s")
@@ -95,13 +96,18 @@ def find_changes(stack: Stack, present: Present, *, prune: bool) -> list[Change]
             if kind == "service":
                 _check(document, present)
             if name not in there:
-                changes.append(Change(kind, name, CREATE))
+                lines = writer.new_service(document) if kind == "service" else []
+                changes.append(Change(kind, name, CREATE, lines))
                 continue
             if kind in ("service", "network") and stack_of(there[name]) != stack_of(document):
                 whose = f"not of stack {stack.name}" if stack_of(document) else "of a stack"
                 reason = f"is there already, and {whose}; choose another name"
                 raise SpecError(f"{kind} {name}", reason)
-            lines = list(COMPARED[kind](document, there[name], present))
+            lines = list(
+                writer.changed_service(document, there[name])
+                if kind == "service"
+                else COMPARED[kind](document, there[name])
+            )
             changes.append(Change(kind, name, UPDATE if lines else KEEP, lines))
     if prune:
         inactive = set(_of_inactive(stack, present))
@@ -175,16 +181,48 @@ def image_update(wanted: Document, current: Document) -> Document:
     return spec
 
 
-def _compare_services(wanted: Document, current: Document, present: Present) -> Iterator[str]:
-    if wanted["Mode"].keys() != current["Spec"]["Mode"].keys():
-        name = wanted["Name"]
-        reason = f"a service keeps its mode; remove it first: `swarmlet service rm {name}`"
-        raise SpecError(f"service {name}: deploy.mode", reason)
-    old = comparable(named(current["Spec"], present))
-    new = comparable(named(service_update(wanted, current, resolves=False), present))
-    _hide_former_secrets(old, new)
-    yield from differences(old, new)
-    yield from _replaced_files(wanted, current["Spec"], present)
+class _Lines:
+    """Writes the lines of the services of one stack."""
+
+    def __init__(self, stack: Stack, present: Present) -> None:
+        self._stack, self._present = stack.name, present
+        rows = (row["Spec"] for rows in (present.secret, present.config) for row in rows.values())
+        self._files = {
+            one["Name"]: name_in_file(stack.name, one["Name"], one.get("Labels") or {})
+            for one in (*rows, *stack.secrets.values(), *stack.configs.values())
+        }
+
+    def _settings(self, spec: Document) -> Settings:
+        return settings_of(spec, self._stack, self._files)
+
+    def new_service(self, wanted: Document) -> list[str]:
+        return list(summary(self._settings(comparable(named(wanted, self._present)))))
+
+    def changed_service(self, wanted: Document, current: Document) -> Iterator[str]:
+        if wanted["Mode"].keys() != current["Spec"]["Mode"].keys():
+            name = wanted["Name"]
+            reason = f"a service keeps its mode; remove it first: `swarmlet service rm {name}`"
+            raise SpecError(f"service {name}: deploy.mode", reason)
+        present = self._present
+        old = comparable(named(current["Spec"], present))
+        new = comparable(named(service_update(wanted, current, resolves=False), present))
+        if old != new:
+            _hide_former_secrets(old, new)
+            lines = [*changed_settings(*map(self._settings, (old, new))), *self._renewed(old, new)]
+            # The lines decide whether the service is updated, so no difference may be without one.
+            yield from lines or differences(old, new)
+        yield from _replaced_files(wanted, current["Spec"], present)
+
+    def _renewed(self, old: Document, new: Document) -> Iterator[str]:
+        """The secrets and configs that keep their names in the file, and get another content."""
+        before, after = (
+            {(kind.lower(), one[f"{kind}Name"]) for kind, one in references(spec)}
+            for spec in (old, new)
+        )
+        gone = {(kind, self._files.get(name)) for kind, name in before - after}
+        for kind, name in sorted(after - before):
+            if name in self._files and (kind, self._files[name]) in gone:
+                yield f"{kind} {self._files[name]}: changed"
 
 
 def _hide_former_secrets(old: Document, new: Document) -> None:
@@ -214,7 +252,7 @@ def _replaced_files(wanted: Document, current: Document, present: Present) -> It
     for kind, name in sorted(given.keys() & ids.keys()):
         listed = getattr(present, kind.lower()).get(name, {}).get("ID")
         if ids[kind, name] != (given[kind, name] or listed):
-            yield f"{kind} {name}: one that was removed -> the one that has its name now"
+            yield f"{kind.lower()} {name}: one that was removed {ARROW} the one with its name now"
 
 
 def named(spec: Document, present: Present) -> Document:
@@ -228,37 +266,36 @@ def named(spec: Document, present: Present) -> Document:
     return spec
 
 
-def _compare_networks(wanted: Document, current: Document, _: Present) -> Iterator[str]:
+def _compare_networks(wanted: Document, current: Document) -> Iterator[str]:
     """What the swarm has chosen itself, a subnet for example, does not count as a difference."""
     new, options = read_network_spec(wanted), current.get("Options") or {}
     pairs = {
-        "Internal": (current["Internal"], new.internal),
-        "Attachable": (current["Attachable"], new.attachable),
-        "Options": ({key: options.get(key) for key in new.options}, dict(new.options)),
+        "internal": (current["Internal"], new.internal),
+        "attachable": (current["Attachable"], new.attachable),
+        "driver_opts": ({key: options.get(key) for key in new.options}, dict(new.options)),
     }
     if new.subnet:
         configs = (current.get("IPAM") or {}).get("Config") or [{}]
-        pairs["Subnet"] = (configs[0].get("Subnet"), new.subnet)
+        pairs["ipam.config.subnet"] = (configs[0].get("Subnet"), new.subnet)
     for name, (before, after) in pairs.items():
         yield from differences(before, after, name)
 
 
-def _compare_payloads(wanted: Document, current: Document, _: Present) -> Iterator[str]:
+def _compare_payloads(wanted: Document, current: Document) -> Iterator[str]:
     """One of somebody else keeps its labels: with the stack's it would be removed with it."""
     if stack_of(current) == stack_of(wanted):
-        yield from differences(current["Spec"].get("Labels") or {}, wanted["Labels"], "Labels")
+        yield from differences(current["Spec"].get("Labels") or {}, wanted["Labels"], "labels")
 
 
 COMPARED = {
     "network": _compare_networks,
     "secret": _compare_payloads,
     "config": _compare_payloads,
-    "service": _compare_services,
 }
 
 
 def differences(old: Any, new: Any, path: str = "") -> Iterator[str]:
-    """`Path: old -> new`, and of lists what is taken out and put in."""
+    """`Path: old → new`, and of lists what is taken out and put in."""
     if old == new:
         return
     if isinstance(old, Mapping) and isinstance(new, Mapping):
@@ -272,10 +309,12 @@ def differences(old: Any, new: Any, path: str = "") -> Iterator[str]:
         if not gone and not come:
             yield f"{path}: in another order"
     else:
-        yield f"{path}: {_shown(old)} -> {_shown(new)}"
+        yield f"{path}: {_shown(old)} {ARROW} {_shown(new)}"
 
 
 def _shown(value: Any) -> str:
     if isinstance(value, Mapping):
         return " ".join(f"{key}={_shown(one)}" for key, one in value.items())
+    if isinstance(value, bool):
+        return str(value).lower()
     return "(none)" if value in (None, "") else str(value)

@@ -31,8 +31,8 @@ def with_existing_volumes(
     client: Client, stack: Stack, present: Present, note: Callable[[str], None]
 ) -> Stack:
     """Return *stack* with the names and nodes of the volumes that exist. Raises DeployError."""
-    users = {name: spec for name, spec in stack.services.items() if _volumes([spec])}
-    names = _volumes(users.values())
+    users = {name: spec for name, spec in stack.services.items() if volume_names([spec])}
+    names = volume_names(users.values())
     external = {name for some in stack.external_volumes.values() for name in some}
     # Compose spells a project in lower case, and without most punctuation.
     prefix = f"{stack.name}_"
@@ -47,8 +47,8 @@ def with_existing_volumes(
         return stack
     nodes = _Nodes(found)
     running = [row["Spec"] for row in present.service.values()]
-    ours = _volumes(spec for spec in running if stack_of(spec) == stack.name)
-    theirs = _volumes(spec for spec in running if stack_of(spec) != stack.name)
+    ours = volume_names(spec for spec in running if stack_of(spec) == stack.name)
+    theirs = volume_names(spec for spec in running if stack_of(spec) != stack.name)
     renamed = {
         name: other
         for name, other in others.items()
@@ -62,9 +62,19 @@ def with_existing_volumes(
             if mount.get("Source") in renamed:
                 mount["Source"] = renamed[mount["Source"]]
         _keep_with_volumes(services[name], present.service.get(name), external, nodes, note)
-    taken_over = {name for name in _volumes(services.values()) - ours if nodes.of_compose(name)}
+    taken_over = {name for name in volume_names(services.values()) - ours if nodes.of_compose(name)}
     _refuse_running_project(client, stack.name, taken_over - external)
     return replace(stack, services=services)
+
+
+def new_volumes(client: Client, stack: Stack) -> set[str]:
+    """The volumes that would be created, empty. None counts as new while a node is silent."""
+    names = volume_names(stack.services.values())
+    asked = {"Names": sorted(names), "Specs": []}
+    if not names or (found := ask_leader(client, "volumes", asked)) is None:
+        return set()
+    nodes = _Nodes(found)
+    return {name for name in names - nodes.replicated if not (nodes.silent or nodes.having(name))}
 
 
 class _Nodes:
@@ -87,7 +97,7 @@ class _Nodes:
         return ", ".join(sorted(self._names.get(node, node) for node in nodes))
 
 
-def _volumes(specs: Iterable[Mapping[str, Any]]) -> set[str]:
+def volume_names(specs: Iterable[Mapping[str, Any]]) -> set[str]:
     """The names of their volumes, except those that differ from task to task."""
     sources = (mount.get("Source", "") for spec in specs for mount in mounts(spec, "volume"))
     return {source for source in sources if source and "{{" not in source}
@@ -109,13 +119,13 @@ def _keep_with_volumes(
     A running service only keeps the constraint that it has, so that deploying the same file again
     changes nothing while a node is away.
     """
-    name, had = spec["Name"], _volumes([current["Spec"]] if current else [])
+    name, had = spec["Name"], volume_names([current["Spec"]] if current else [])
     before = current["Spec"]["Labels"].get(VOLUME_NODES, "") if current else ""
     earlier = set[str]()
     if current and before in _constraints(current["Spec"]):
         earlier = {one.strip().removeprefix(NODE) for one in before.split(EITHER)}
     allowed = eligible = nodes.eligible[name]
-    for volume in sorted(_volumes([spec]) - nodes.replicated):
+    for volume in sorted(volume_names([spec]) - nodes.replicated):
         holders = nodes.having(volume) if volume in external else nodes.of_compose(volume)
         if volume in had:
             holders = holders | (earlier & nodes.silent) if earlier else set()

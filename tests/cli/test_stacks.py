@@ -115,7 +115,7 @@ def test_changed_secrets_do_not_each_copy_all_services(
         spy = Mock(wraps=copy)
         monkeypatch.setattr("swarmlet.stack.plan.copy", spy)
         out = deploy(shell, text, f"--plan k{count}")[1]
-        assert all(f"SecretName=k{count}_s{n}.2" in out for n in range(count))
+        assert all(f"secret s{n}: changed" in out for n in range(count))
         return str(spy.deepcopy.call_args_list).count("ContainerSpec")
 
     assert copies(6) <= 3 * copies(2)
@@ -517,12 +517,12 @@ def test_the_value_of_a_secret_is_in_no_spec_export_or_plan(shell: Shell) -> Non
         shown.append(text)
     assert ("secretKeyRef" in shown[-1], "pg://me:$(" in shown[-1]) == (True, True)
     shown += apply(shell, WITH_SECRET, SECRET.replace("precious", "precious2"), words="--plan")
-    assert "SecretName=default_db-pw.2" in shown[-2]
+    assert "secret db-pw: changed" in shown[-2]
     # As an earlier release has left it.
     old = "--env-rm pw --env-add KEY=precious --env-add URL=pg://me:precious@db --args precious"
     assert shell.type(f"swarmlet service update -d {old} default_web")[0] == 0
     shown += apply(shell, WITH_SECRET, SECRET, words="--plan")
-    assert "- KEY=(not shown)" in shown[-2]
+    assert "environment.KEY: (not shown) →" in shown[-2]
     for wrong in ("stringData: {pw: [precious]}", "data: {pw: precious!}", "data: precious"):
         Path("a.yaml").write_text(f"{{kind: Secret, metadata: {{name: db}}, {wrong}}}")
         code, _, said = shell.type("swarmlet apply -f a.yaml")

@@ -421,7 +421,7 @@ def test_what_is_edited_in_exported_manifests_holds() -> None:
 
     again, findings = applied(text.replace("replicas: 3", "replicas: 5"), present)
     assert not findings.found
-    assert changes(again, present) == ["~ service shop_web Mode.Replicated.Replicas: 3 -> 5"]
+    assert changes(again, present) == ["~ service shop_web deploy.replicas: 3 → 5"]
 
     again, findings = applied(text.replace("mountPath: /named", "mountPath: /other"), present)
     (remark,) = findings.remarks
