@@ -23,6 +23,9 @@ def dump_stack(stack: Stack) -> dict[str, Any]:
         "ExternalVolumes": {name: list(ones) for name, ones in stack.external_volumes.items()},
         "Waits": {name: dict(waits) for name, waits in stack.waits.items()},
         "Inactive": list(stack.inactive),
+        "Warnings": list(stack.warnings),
+        "Unset": dict(stack.unset),
+        "Source": stack.source,
     }
 
 
@@ -41,6 +44,9 @@ def load_stack(document: Any) -> Stack:
         external_volumes=_lists(fields.field("ExternalVolumes")),
         waits={name: waits.get(name, {}) for name in services},
         inactive=fields.texts("Inactive"),
+        warnings=fields.texts("Warnings"),
+        unset=fields.text_map("Unset"),
+        source=fields.text("Source"),
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Mapping
 from typing import Any
 
@@ -77,3 +78,14 @@ def _shown(document: dict[str, Any]) -> dict[str, Any]:
 def container(stack: Stack, service: str = "web") -> dict[str, Any]:
     found: dict[str, Any] = stack.services[f"shop_{service}"]["TaskTemplate"]["ContainerSpec"]
     return found
+
+
+def mounted_files(stack: Stack, service: str = "web") -> dict[str, tuple[bytes, int]]:
+    """The content and the mode of each config of a service, by its path in the container."""
+    return {
+        one["File"]["Name"]: (
+            base64.b64decode(stack.configs[one["ConfigName"]]["Data"]),
+            one["File"]["Mode"],
+        )
+        for one in container(stack, service).get("Configs", ())
+    }

@@ -104,6 +104,7 @@ def compared(stack: Stack) -> Stack:
             mount.pop("BindOptions", None)
         for secret in container.get("Secrets", ()):
             secret["File"]["Name"] = secret["File"]["Name"].removeprefix("/run/secrets/")
+    stack = replace(stack, warnings=(), unset={}, source="")
     return replace(stack, builds={}, bound=(), relative_paths=())  # its paths are absolute
 
 

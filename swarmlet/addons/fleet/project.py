@@ -10,8 +10,10 @@ import base64
 import errno
 import json
 import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, field, replace
+from functools import partial
+from typing import Protocol
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.stack.compose.environment import PROJECT_NAME, NoFile, Sources
@@ -20,16 +22,23 @@ from swarmlet.stack.compose.loader import load
 from swarmlet.stack.compose.translate import Stack, write_stack
 from swarmlet.stack.document import Findings, Unreadable
 from swarmlet.stack.serialization import dump_stack, load_stack
+from swarmlet.stack.unattended import hide_values, without_values
 from swarmlet.util.records import dataclass
 
 #: The variable that has the name of the site.
 SITE_NAME = "SWARMLET_SITE"
-#: Shorter values of a site's variables are not hidden in errors: they would match everywhere.
-HIDDEN_FROM = 4
 
 
 class Unusable(Exception):
     """What is wrong with the files. The text has no value of the site's variables."""
+
+
+class Files(Protocol):
+    """As those of Sources."""
+
+    def read(self, path: str) -> bytes: ...
+
+    def list_files(self, path: str) -> Mapping[str, bool]: ...
 
 
 class _Uses:
@@ -37,6 +46,7 @@ class _Uses:
 
     def __init__(self) -> None:
         self.files: set[str] = set()
+        self.listings: dict[str, Mapping[str, bool]] = {}
         #: By the path of their env file; "" has those of the site and of the hub's shell.
         self.variables: dict[str, dict[str, str]] = {}
         #: While an env file is read. What it refers to becomes a part of its values.
@@ -85,6 +95,8 @@ class Project:
     files: Mapping[str, str] = field(default_factory=dict, repr=False)
     #: Of a site's share: why the files cannot be used there. It then has none of them.
     fault: str = ""
+    #: What list_files() returns for each path that a service binds.
+    listings: Mapping[str, Mapping[str, bool]] = field(default_factory=dict, repr=False)
 
     def pack(self) -> str:
         return base64.b64encode(zlib.compress(json.dumps(asdict(self)).encode(), 9)).decode()
@@ -99,6 +111,11 @@ class Project:
             raise FileNotFoundError(errno.ENOENT, "No such file or directory")
         return self.files[path].encode("latin-1")
 
+    def list_files(self, path: str) -> Mapping[str, bool]:
+        if path not in self.listings:
+            raise FileNotFoundError(errno.ENOENT, "No such file or directory")
+        return self.listings[path]
+
     def share_of(self, site: str, variables: Mapping[str, str]) -> tuple[Project, dict[str, str]]:
         """Return only the files and variables that *site* uses, and those of its own *variables*.
 
@@ -106,7 +123,7 @@ class Project:
         secret takes the whole file.
         """
         try:
-            stack, _ = self._translate(site, variables, self.read, uses := _Uses())
+            stack = self._translate(site, variables, self, uses := _Uses())
             used = uses.variables.pop("")
             files = {
                 path: write_variables(found).encode().decode("latin-1")
@@ -115,6 +132,7 @@ class Project:
             share = replace(
                 self,
                 files=files | {path: self.files[path] for path in sorted(uses.files)},
+                listings=uses.listings,
                 variables={
                     name: value
                     for name, value in self.variables.items()
@@ -122,7 +140,7 @@ class Project:
                 },
             )
             own = {name: value for name, value in variables.items() if name in used}
-            if share.translate(site, own)[0] != stack:
+            if share.translate(site, own) != stack:
                 raise Unusable(
                     "an env file is used in two ways that disagree; make two files of it"
                 )
@@ -133,32 +151,36 @@ class Project:
         return share, own
 
     def translate(
-        self, site: str, variables: Mapping[str, str], read: Callable[[str], bytes] | None = None
-    ) -> tuple[Stack, list[str]]:
-        """Return the stack of *site*, without its builds, and remarks. Raises Unusable."""
-        return self._translate(site, variables, read or self.read, _Uses())
+        self, site: str, variables: Mapping[str, str], files: Files | None = None
+    ) -> Stack:
+        """Return the stack of *site*, without its builds. Raises Unusable."""
+        return self._translate(site, variables, files or self, _Uses())
 
     def _translate(
-        self, site: str, variables: Mapping[str, str], read: Callable[[str], bytes], uses: _Uses
-    ) -> tuple[Stack, list[str]]:
+        self, site: str, variables: Mapping[str, str], files: Files, uses: _Uses
+    ) -> Stack:
         if self.fault:
             raise Unusable(self.fault)
 
         def read_and_note(path: str) -> bytes:
-            data = read(path)
+            data = files.read(path)
             if not uses.is_paused:
                 uses.files.add(path)
             return data
 
-        def hidden(text: str) -> str:
-            for value in sorted(variables.values(), key=len, reverse=True):
-                text = text.replace(value, "***") if len(value) >= HIDDEN_FROM else text
-            return text
+        def list_and_note(path: str) -> Mapping[str, bool]:
+            return uses.listings.setdefault(path, files.list_files(path))
 
+        hidden = partial(hide_values, variables=variables)
         values = {**self.variables, **variables, PROJECT_NAME: self.stack, SITE_NAME: site}
         tracked = _TrackedVariables(values, uses, "")
         sources = _TrackedSources(
-            read_and_note, tracked, self.directory, env_files=self.env_files, uses=uses
+            read_and_note,
+            tracked,
+            self.directory,
+            env_files=self.env_files,
+            list_files=list_and_note,
+            uses=uses,
         )
         findings = Findings()
         try:
@@ -171,9 +193,4 @@ class Project:
             raise Unusable(hidden(str(exc))) from None
         if findings.refusals:
             raise Unusable(hidden("\n".join(map(str, findings.refusals))))
-        if local := sorted(stack.relative_paths) or stack.bound:
-            advice = "use a config or a volume, or an absolute path that the sites have"
-            raise Unusable(
-                hidden(f"{local[0]}: a relative bind mount cannot go to sites; {advice}")
-            )
-        return load_stack(dump_stack(stack)), [hidden(str(one)) for one in findings.remarks]
+        return without_values(load_stack(dump_stack(stack)), variables, f"{self.directory}/")

@@ -41,7 +41,7 @@ class FleetSource:
         settings, credentials = self._access.settings, self._access.credentials
         project, digests = Project.unpack(credentials["Project"]), json.loads(settings["Images"])
         try:
-            stack, _ = project.translate(settings["Site"], json.loads(credentials["Variables"]))
+            stack = project.translate(settings["Site"], json.loads(credentials["Variables"]))
         except Unusable as exc:
             raise SourceError(str(exc)) from None
         for name, spec in stack.services.items():

@@ -16,14 +16,15 @@ import signal
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
-from functools import cache, partial
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import IO
 
 from swarmlet.addons.gitops.source import SourceError
 from swarmlet.files.memfd import memory_file
 from swarmlet.model.gitsource import transport_of
+from swarmlet.stack.unattended import check_content
 from swarmlet.util.texts import printable
 
 #: The download of one commit, one file of it, and git's memory.
@@ -55,6 +56,10 @@ SSH = (
 LIMITED = (
     f'ulimit -c 0; ulimit -f {PACK_BYTES_MAX // 512}; ulimit -d {MEMORY_BYTES_MAX >> 10}; exec "$@"'
 )
+#: How git and servers refuse a commit that no branch or tag ends at.
+NOT_A_TIP = re.compile("unadvertised object|not our ref")
+#: Commits of each branch that are then fetched to find it: first a few, then all.
+DEPTHS = 50, (1 << 31) - 1
 #: Git's words, and what they mean here.
 CAUSES = {
     "could not read Username": "the server asks for a token, or refuses this one",
@@ -66,6 +71,41 @@ CAUSES = {
 
 class TooLarge(SourceError):
     """Trying the same commit again would not help."""
+
+
+class Commit:
+    """The files of a commit. Paths are normalized, and relative to the repository's root."""
+
+    def __init__(self, git: Callable[..., bytes], id_: str) -> None:
+        self._git, self._id = git, id_
+        self._contents: dict[str, bytes] = {}
+
+    def read(self, path: str) -> bytes:
+        """Raises OSError."""
+        if path not in self._contents:
+            mode, kind, blob, size = self._entries(path).get(path) or ("", "tree", "", "")
+            if kind != "blob":
+                raise IsADirectoryError(errno.EISDIR, "it is a directory or a submodule")
+            if mode == "120000":
+                raise OSError(errno.ELOOP, "it is a symbolic link, and those are not followed")
+            if not size.isdecimal() or int(size) > FILE_BYTES_MAX:
+                raise OSError(errno.EFBIG, f"it has more than {FILE_BYTES_MAX >> 20} MB")
+            self._contents[path] = check_content(self._git("cat-file", "blob", blob))
+        return self._contents[path]
+
+    def list_files(self, path: str) -> dict[str, bool]:
+        """As Sources.list_files. Links and submodules are listed, so that read() refuses them."""
+        return {
+            name.removeprefix(path).lstrip("/") if path != "." else name: fields[0] == "100755"
+            for name, fields in self._entries(path, "-r").items()
+        }
+
+    def _entries(self, path: str, *options: str) -> dict[str, list[str]]:
+        listed = self._git("ls-tree", "-z", "--long", *options, self._id, "--", path)
+        if not listed:
+            raise FileNotFoundError(errno.ENOENT, "the commit has no such file")
+        entries = (one.partition("\t") for one in listed.decode(errors="replace").split("\0")[:-1])
+        return {name: fields.split() for fields, _, name in entries}
 
 
 class Remote:
@@ -92,6 +132,10 @@ class Remote:
             r"^([0-9a-f]{40,64})\t(.+)$", listed.decode(errors="replace"), re.MULTILINE
         )
         ids = {name: id_ for id_, name in pairs}
+        if len(names) > 1 and all(name in ids for name in names):
+            raise SourceError(
+                f"{ref} is both a branch and a tag; say which with --ref {' or --ref '.join(names)}"
+            )
         for name in names:
             if name in ids:
                 return ids.get(f"{name}^{{}}", ids[name]), ids[name]
@@ -99,8 +143,8 @@ class Remote:
         raise SourceError(f"the repository has no {what}")
 
     @contextmanager
-    def files(self, id_: str) -> Iterator[Callable[[str], bytes]]:
-        """Fetch a commit or a tag, and yield what reads its files. Raises SourceError."""
+    def files(self, id_: str) -> Iterator[Commit]:
+        """Fetch a commit or a tag, and yield its files. Raises SourceError."""
         with ExitStack() as stack:
             try:
                 self._folder.mkdir(mode=0o700, exist_ok=True)
@@ -109,31 +153,34 @@ class Remote:
                 raise SourceError(f"{self._folder}: {exc.strerror}") from None
             hashes = f"--object-format={'sha1' if len(id_) == 40 else 'sha256'}"
             self._git(repository, "init", "--quiet", "--bare", "--template=", hashes)
-            options = "--quiet", "--depth=1", "--no-tags", "--no-recurse-submodules"
             try:
-                self._git(
-                    repository, "fetch", *options, "--", self._url, id_, seconds=FETCH_SECONDS
-                )
+                self._fetch(repository, id_)
             except SourceError:
                 packs = Path(repository, "objects/pack").glob("*")
                 if any(pack.stat().st_size >= PACK_BYTES_MAX for pack in packs):
                     raise TooLarge(f"it has more than {PACK_BYTES_MAX >> 20} MB") from None
                 raise
-            yield cache(partial(self._read, repository, id_))
+            yield Commit(partial(self._git, repository), id_)
 
-    def _read(self, repository: str, id_: str, path: str) -> bytes:
-        """*path* is normalized, and relative to the repository's root. Raises OSError."""
-        entry = self._git(repository, "ls-tree", "-z", "--long", id_, "--", path)
-        if not entry:
-            raise FileNotFoundError(errno.ENOENT, "the commit has no such file")
-        mode, kind, blob, size = entry.partition(b"\t")[0].decode().split()
-        if kind != "blob":
-            raise IsADirectoryError(errno.EISDIR, "it is a directory or a submodule")
-        if mode == "120000":
-            raise OSError(errno.ELOOP, "it is a symbolic link, and those are not followed")
-        if not size.isdecimal() or int(size) > FILE_BYTES_MAX:
-            raise OSError(errno.EFBIG, f"it has more than {FILE_BYTES_MAX >> 20} MB")
-        return self._git(repository, "cat-file", "blob", blob)
+    def _fetch(self, repository: str, id_: str) -> None:
+        """Without protocol 2, which many SSH servers lack, only tips can be asked for by ID."""
+
+        def fetch(depth: int, *wanted: str) -> None:
+            options = "--quiet", f"--depth={depth}", "--no-tags", "--no-recurse-submodules"
+            words = "fetch", *options, "--", self._url, *wanted
+            self._git(repository, *words, seconds=FETCH_SECONDS)
+
+        try:
+            return fetch(1, id_)
+        except SourceError as exc:
+            if not NOT_A_TIP.search(str(exc)):
+                raise
+        for depth in DEPTHS:
+            fetch(depth, "+refs/heads/*:refs/heads/*", "+refs/tags/*:refs/tags/*")
+            with suppress(SourceError):
+                self._git(repository, "cat-file", "-e", id_)
+                return None
+        raise SourceError(f"no branch or tag of the repository has the commit {id_}")
 
     def _git(self, repository: str | None, *words: str, seconds: float = LIST_SECONDS) -> bytes:
         """Return its output. Raises SourceError."""

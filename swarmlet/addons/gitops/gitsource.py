@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import errno
 import posixpath
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 
-from swarmlet.addons.gitops.git import Remote, TooLarge
+from swarmlet.addons.gitops.git import Commit, Remote, TooLarge
 from swarmlet.addons.gitops.source import Access, SourceError, Wanted
 from swarmlet.docker.logins import registry_of
 from swarmlet.fields.errors import SpecError
@@ -17,11 +17,10 @@ from swarmlet.stack.compose.loader import load
 from swarmlet.stack.compose.translate import Stack, write_stack
 from swarmlet.stack.document import Findings, Unreadable
 from swarmlet.stack.serialization import dump_stack, load_stack
+from swarmlet.stack.unattended import hide_values, without_values
 
 #: Where the repository's files are said to be. No path outside it can be read.
 ROOT = "/REPOSITORY"
-#: Shorter values of variables are not hidden in errors: they would match everywhere.
-HIDDEN_FROM = 4
 
 
 class GitSource:
@@ -38,15 +37,15 @@ class GitSource:
     def _read(self, id_: str) -> Stack:
         if id_ not in self._last:
             try:
-                with self._remote.files(id_) as read:
-                    self._last = {id_: self._translate(read)}
+                with self._remote.files(id_) as commit:
+                    self._last = {id_: self._translate(commit)}
             except TooLarge as exc:
                 self._last = {id_: str(exc)}
         if isinstance(found := self._last[id_], str):
             raise SourceError(found)
         return found
 
-    def _translate(self, read: Callable[[str], bytes]) -> Stack | str:
+    def _translate(self, commit: Commit) -> Stack | str:
         """Return the stack, or what is wrong with the files."""
         access = self._access
         variables = {
@@ -54,13 +53,10 @@ class GitSource:
             for name, value in access.credentials.items()
             if name.startswith(VARIABLE)
         }
-        stack, faults = read_project(access.stack, read, access.settings, variables)
+        stack, faults = read_project(access.stack, commit, access.settings, variables)
         if stack is not None and not faults:
-            return stack
-        text = "\n".join(faults).replace(f"{ROOT}/", "")
-        for value in sorted(variables.values(), key=len, reverse=True):
-            text = text.replace(value, "***") if len(value) >= HIDDEN_FROM else text
-        return text
+            return without_values(stack, variables, f"{ROOT}/")
+        return hide_values("\n".join(faults).replace(f"{ROOT}/", ""), variables)
 
     def _auth_headers(self, image: str) -> dict[str, str]:
         login = self._access.credentials.get(f"{LOGIN}{registry_of(image)}")
@@ -69,26 +65,32 @@ class GitSource:
 
 def read_project(
     name: str,
-    read: Callable[[str], bytes],
+    commit: Commit,
     settings: Mapping[str, str],
     variables: Mapping[str, str],
 ) -> tuple[Stack | None, list[str]]:
-    """Return the stack and its faults. *read* takes paths from the repository's root."""
+    """Return the stack and its faults."""
     path = posixpath.normpath(posixpath.join(ROOT, settings.get("Path", "")))
     is_file = path.endswith((".yaml", ".yml"))
     folder = posixpath.dirname(path) if is_file else path
 
-    def read_inside(asked: str) -> bytes:
+    def inside(asked: str) -> str:
         whole = posixpath.normpath(posixpath.join(folder, asked))
-        if not whole.startswith(f"{ROOT}/") or not whole.isprintable():
+        if not f"{whole}/".startswith(f"{ROOT}/") or not whole.isprintable():
             raise PermissionError(errno.EACCES, "it is outside the repository")
-        return read(whole.removeprefix(f"{ROOT}/"))
+        return posixpath.relpath(whole, ROOT)
 
-    findings, sources = Findings(), Sources(read_inside, {**variables, PROJECT_NAME: name}, folder)
+    findings = Findings()
+    sources = Sources(
+        lambda asked: commit.read(inside(asked)),
+        {**variables, PROJECT_NAME: name},
+        folder,
+        list_files=lambda asked: commit.list_files(inside(asked)),
+    )
     try:
         project = load([posixpath.basename(path)] if is_file else [], sources, findings)
         stack = write_stack(name, project, findings)
-        faults = [str(one) for one in findings.refusals] or _unusable(stack)
+        faults = [str(one) for one in findings.refusals]
     except Unreadable as exc:
         return None, [*map(str, findings.refusals), str(exc.finding)]
     except NoFile:
@@ -98,10 +100,3 @@ def read_project(
     except SpecError as exc:
         return None, [str(exc)]
     return load_stack(dump_stack(stack)), faults  # without its builds: their images must exist
-
-
-def _unusable(stack: Stack) -> list[str]:
-    if stack.relative_paths or stack.bound:
-        paths = ", ".join(sorted(stack.relative_paths) or stack.bound)
-        return [f"{paths}: the repository's files cannot be mounted; give them as `configs`"]
-    return []

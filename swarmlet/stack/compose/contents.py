@@ -43,6 +43,8 @@ def with_values(spot: Spot, sources: Sources) -> dict[str, str | None]:
     """The variables at *spot*; a name alone has the value that it has here."""
     given = spot.value or {}
     taken = {key: sources.variables.get(key) for key, value in given.items() if value is None}
+    for name in taken:
+        sources.inputs.note_lookup(spot, name)
     sources.budget.spend(spot.place, 0, sum(len(value or "") for value in taken.values()))
     return {key: text_of(value) for key, value in given.items()} | taken
 
@@ -68,15 +70,21 @@ def content_of(spot: Spot, sources: Sources) -> str:
         return ""
     one = spot.at(given[0])
     data = one.text().encode()
+    is_secret = spot.path[:1] == ("secrets",)
+    may_lack = is_secret and sources.keeps_secrets
     if given == ["environment"]:
-        if one.text() not in sources.variables:
+        if not is_secret:
+            sources.inputs.note_lookup(one, one.text())
+        if one.text() not in sources.variables and not may_lack:
             one.refuse(f"the variable {one.text()} is not set")
         data = sources.variables.get(one.text(), "").encode(errors="surrogateescape")
     elif given == ["file"]:
         try:
             data = sources.content(one.text())
         except OSError as exc:
-            one.refuse(f"{one.text()}: {exc.strerror}")
+            data = b""
+            if not (may_lack and isinstance(exc, FileNotFoundError | PermissionError)):
+                one.refuse(f"{one.text()}: {exc.strerror}")
     if given != ["file"]:  # many builds may name one secret
         sources.budget.spend(one.place, 0, len(data))
     return encode(data)

@@ -10,17 +10,46 @@ from collections import ChainMap
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import field, replace
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from swarmlet.files.textfiles import decode
 from swarmlet.stack.compose.interpolation import read_variables
-from swarmlet.stack.document import Budget, Place, Unreadable
+from swarmlet.stack.document import Budget, Path, Place, Spot, Unreadable
 from swarmlet.util.records import dataclass
 
 #: Where a file is looked for if none is named, as Compose does; then the one that changes it.
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 PROJECT_NAME = "COMPOSE_PROJECT_NAME"
 ENV_FILES = "COMPOSE_ENV_FILES"
+
+
+class Lookup(NamedTuple):
+    """A variable, and where the files use it."""
+
+    name: str
+    place: Place
+    path: Path
+    #: It has neither a value nor a default.
+    is_unset: bool
+
+
+@dataclass
+class Inputs:
+    """What one translation has read. The paths are absolute."""
+
+    files: dict[str, bytes] = field(default_factory=dict)
+    #: Which of them are Compose files, and which may be run.
+    documents: set[str] = field(default_factory=set)
+    executable: set[str] = field(default_factory=set)
+    env_files: dict[str, dict[str, str]] = field(default_factory=dict)
+    #: Which of those have the variables of the project, and not of one that it includes.
+    of_project: set[str] = field(default_factory=set)
+    #: The path and the key of each value in an env file that names a variable which is not set.
+    incomplete: list[tuple[str, str]] = field(default_factory=list)
+    lookups: list[Lookup] = field(default_factory=list)
+
+    def note_lookup(self, spot: Spot, name: str, *, is_unset: bool = False) -> None:
+        self.lookups.append(Lookup(name, spot.place, spot.path, is_unset))
 
 
 @dataclass(frozen=True)
@@ -36,10 +65,19 @@ class Sources:
     #: The files of `--env-file`, which are read in place of `.env`.
     env_files: Sequence[str] = ()
     budget: Budget = field(default_factory=Budget)
+    #: Given if the files are on no node (binds.py). Returns the files at or below a path, and for
+    #: each whether it may be run. A path that is a file has the one name "". Raises OSError.
+    list_files: Callable[[str], Mapping[str, bool]] | None = None
+    #: Whether a secret whose file or variable is missing is left without content.
+    keeps_secrets: bool = False
+    inputs: Inputs = field(default_factory=Inputs)
+
+    def absolute(self, path: str) -> str:
+        return posixpath.normpath(posixpath.join(self.directory, path))
 
     def content(self, path: str) -> bytes:
         """Read a file, and count it against the budget. Raises OSError and Unreadable."""
-        data = self.read(path)
+        data = self.inputs.files[self.absolute(path)] = self.read(path)
         self.budget.spend(Place(path, 0), 1, len(data))
         return data
 
@@ -51,8 +89,18 @@ class Sources:
         remark: Callable[[str], None] = lambda _: None,
     ) -> dict[str, str]:
         """Read an env file as read_variables() does. Raises OSError, ValueError and Unreadable."""
+
+        def incomplete(name: str) -> None:
+            self.inputs.incomplete.append((self.absolute(path), name))
+            remark(  # which one is not said: it may be the end of a password
+                f"{name} names a variable that is not set, and taken as empty; to keep a $, put "
+                "the value in single quotes"
+            )
+
         spend = partial(self.budget.spend, Place(path, 0))
-        return read_variables(decode(self.content(path)), known, earlier, remark, spend)
+        found = read_variables(decode(self.content(path)), known, earlier, incomplete, spend)
+        self.inputs.env_files[self.absolute(path)] = found
+        return found
 
     def join(self, folder: str, *env_files: str, wanted: bool) -> Sources:
         """Add the variables of files; those of the process take precedence. Raises Unreadable.

@@ -7,7 +7,7 @@ from __future__ import annotations
 import re
 from collections import ChainMap
 from collections.abc import Callable, Mapping
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 from swarmlet.stack.document import (
@@ -41,21 +41,33 @@ class Missing(ValueError):
     """`${NAME:?why}` and there is none."""
 
 
-def substitute(text: str, values: Mapping[str, str], unset: Callable[[str], None]) -> str:
+def substitute(
+    text: str,
+    values: Mapping[str, str],
+    unset: Callable[[str], None],
+    used: Callable[[str], None] = lambda _: None,
+) -> str:
     """Put the values in. *unset* hears of names without value and default, which become nothing.
 
-    Raises ValueError.
+    *used* hears of all other names that are looked up. Raises ValueError.
     """
-    return _Substitution(text, values, unset).run() if "$" in text else text
+    return _Substitution(text, values, unset, used).run() if "$" in text else text
 
 
 class _Substitution:
     """Reads one text from left to right, once."""
 
-    def __init__(self, text: str, values: Mapping[str, str], unset: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        text: str,
+        values: Mapping[str, str],
+        unset: Callable[[str], None],
+        used: Callable[[str], None],
+    ) -> None:
         self._text = text
         self._values = values
         self._unset = unset
+        self._used = used
         self._at = 0
         self._parts: list[str] = []
         self._length = 0
@@ -123,8 +135,7 @@ class _Substitution:
 
     def _variable(self, name: str, is_used: bool) -> None:
         if is_used:  # a site of a fleet gets the variables that are looked up
-            if name not in self._values:
-                self._unset(name)
+            (self._used if name in self._values else self._unset)(name)
             self._add(self._values.get(name, ""), is_used)
 
     def _braced(self, depth: int, is_used: bool) -> None:
@@ -139,6 +150,8 @@ class _Substitution:
         if operator == "}":
             self._variable(name, is_used)
             return
+        if is_used:
+            self._used(name)
         value, first = self._values.get(name) if is_used else None, len(self._parts)
         is_there = value is not None if len(operator) == 1 else bool(value)
         self._word(depth + 1, is_used=is_used and is_there == (operator[-1] == "+"))
@@ -149,8 +162,17 @@ class _Substitution:
             raise Missing(f"the variable {name} is missing" + (f": {why}" if why else ""))
 
 
-def interpolate(tree: Any, values: Mapping[str, str], findings: Findings, budget: Budget) -> Any:
-    """The tree with the values in its texts. Keys stay as they are. Raises Unreadable."""
+def interpolate(
+    tree: Any,
+    values: Mapping[str, str],
+    findings: Findings,
+    budget: Budget,
+    note: Callable[..., None] = lambda *_, **__: None,
+) -> Any:
+    """The tree with the values in its texts. Keys stay as they are. Raises Unreadable.
+
+    *note* is Inputs.note_lookup.
+    """
 
     def fill(value: Any, path: Path, place: Place) -> Any:
         match value:
@@ -166,10 +188,11 @@ def interpolate(tree: Any, values: Mapping[str, str], findings: Findings, budget
 
                 def unset(name: str) -> None:
                     spot.remark(f"the variable {name} is not set, and taken as empty")
+                    note(spot, name, is_unset=True)
 
                 budget.spend(place, value.count("$"))
                 try:
-                    filled = substitute(value, values, unset)
+                    filled = substitute(value, values, unset, partial(note, spot))
                 except ValueError as exc:
                     spot.refuse(str(exc))
                     filled = value
@@ -184,14 +207,14 @@ def read_variables(
     text: str,
     known: Mapping[str, str],
     earlier: Mapping[str, str] | None = None,
-    remark: Callable[[str], None] = lambda _: None,
+    incomplete: Callable[[str], None] = lambda _: None,
     spend: Callable[[int, int], None] = lambda _values, _characters: None,
 ) -> dict[str, str]:
     """A `.env` file: `KEY=value`, quotes, comments, `export`, lines that go on within quotes.
 
     *known* has the variables of the surroundings, which values may name, and which a key alone
-    takes its value from. Values may also name those of *earlier* files. *remark* hears of values
-    that lose a part, and *spend* of the size of each. Raises ValueError with the line.
+    takes its value from. Values may also name those of *earlier* files. *incomplete* hears of
+    keys whose values lose a part, and *spend* of the size of each. Raises ValueError with the line.
     """
     found: dict[str, str] = {}
     layers: list[Any] = [known, found, earlier or {}]
@@ -208,11 +231,8 @@ def read_variables(
         spend(0, len(made))
         if unset and LONE_DOLLAR.search(value.replace("$$", "")):
             return value  # a password's hash, as `$2y$10$abc`, which `docker stack` leaves alone
-        if unset:  # which one is not said: it may be the end of a password
-            remark(
-                f"{name} names a variable that is not set, and taken as empty; to keep a $, put "
-                "the value in single quotes"
-            )
+        if unset:
+            incomplete(name)
         return made
 
     while (start := _after_blanks(text, at)) < len(text):

@@ -46,6 +46,9 @@ class Project:
     mounted: Collection[str] = ()  # what services mount by a relative path, or by one with ~
     #: The services of other profiles, which the tree does not have.
     inactive: Mapping[str, Map] = frozendict()
+    #: The Compose files and the profiles, whether they were named or found.
+    paths: Sequence[str] = ()
+    profiles: Collection[str] = ()
 
     @property
     def name(self) -> str:
@@ -61,6 +64,7 @@ def load(
     Without *paths* the files are found as Compose finds them. Raises NoFile if there is none.
     """
     paths, sources = find_project(paths, sources)
+    sources.inputs.of_project.update(sources.inputs.env_files)
     folder = posixpath.join(sources.directory, posixpath.dirname(paths[0]))
     loader = _Loader(findings)
     documents = loader.parse(paths, sources)
@@ -71,9 +75,10 @@ def load(
     if sources.fills and "name" in tree:
         tree["name"] = name
     # A service with the profile "" is chosen where none is asked for, as Compose has it.
-    chosen = profiles or listed(sources.variables.get("COMPOSE_PROFILES")) or [""]
-    inactive = _take_out_inactive(tree, chosen, findings)
-    return Project(tree, sources, posixpath.normpath(folder), loader.mounted, inactive)
+    chosen = profiles or listed(sources.variables.get("COMPOSE_PROFILES"))
+    inactive = _take_out_inactive(tree, chosen or [""], findings)
+    folder = posixpath.normpath(folder)
+    return Project(tree, sources, folder, loader.mounted, inactive, paths, chosen)
 
 
 def _written_name(documents: Sequence[Map], sources: Sources) -> str:
@@ -110,6 +115,7 @@ class _Loader:
                 trees = read_documents(sources.content(path), path, sources.budget)
             except OSError as exc:
                 raise Unreadable(Place(path, 0), exc.strerror or "cannot be read") from None
+            sources.inputs.documents.add(sources.absolute(path))
             for tree in trees or [Map(place=Place(path, 1))]:
                 if not isinstance(tree, Map):
                     place = getattr(tree, "place", Place(path, 1))
@@ -144,7 +150,8 @@ class _Loader:
         # Findings of this file alone tell whether its values have the forms that follow relies on.
         own = Findings()
         if sources.fills:
-            tree = interpolate(tree, sources.variables, own, sources.budget)
+            note = sources.inputs.note_lookup
+            tree = interpolate(tree, sources.variables, own, sources.budget, note)
         is_whole = not own.refusals
         if not (check(tree, own, gaps) and is_whole):
             self._refuse(own.refusals)
@@ -257,6 +264,7 @@ def _give_values(tree: Map, sources: Sources) -> None:
         variables = service.get("environment") or {}
         for name in [name for name, value in variables.items() if value is None]:
             variables[name] = sources.variables.get(name)
+            sources.inputs.note_lookup(Spot(None, Findings(), (), tree.place), name)
             sources.budget.spend(tree.place, 0, len(variables[name] or ""))
 
 

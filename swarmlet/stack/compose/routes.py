@@ -5,6 +5,7 @@ They may stand under `x-swarmlet: routes:`, or as that label under `deploy: labe
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from swarmlet.fields.errors import SpecError
@@ -22,6 +23,11 @@ from swarmlet.stack.document import Map, Spot, names_text
 from swarmlet.stack.labels import real_name
 
 KEY = "routes"
+#: The labels by which other proxies route a host name to a container, and those proxies.
+OTHER_PROXIES = {
+    r"traefik\.(http\.routers\..+|frontend)\.rule": "traefik",
+    r"caddy(_[0-9]+)?": "caddy",
+}
 
 
 def add_routes(spec: dict[str, Any], stack: str, spot: Spot, secrets: Spot) -> None:
@@ -42,6 +48,22 @@ def add_routes(spec: dict[str, Any], stack: str, spot: Spot, secrets: Spot) -> N
     spec["TaskTemplate"]["ContainerSpec"].get("Labels", {}).pop(LABEL, None)
     if texts := list(filter(split_routes, texts)):
         spec["Labels"][LABEL] = with_logins(join_routes(dict.fromkeys(texts)), names)
+
+
+def tell_other_proxies(services: Spot) -> None:
+    """Remark on labels that are for a proxy which the stack does not run."""
+    images = " ".join(spot.at("image").text() for _, spot in services.entries())
+    for _, spot in services.entries():
+        labels = dict([*spot.at("labels").entries(), *spot.at("deploy", "labels").entries()])
+        if LABEL in labels or spot.at("x-swarmlet", KEY):
+            continue
+        for pattern, proxy in OTHER_PROXIES.items():
+            key = next((key for key in labels if re.fullmatch(pattern, key)), "")
+            if key and proxy not in images:
+                labels[key].remark(
+                    f"makes no route, unless you run {proxy.title()} yourself; for the swarm's "
+                    "ingress, write `x-swarmlet: {routes: [HOST:PORT]}`"
+                )
 
 
 def _checked(spot: Spot, text: str) -> str:

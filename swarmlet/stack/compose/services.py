@@ -137,6 +137,13 @@ REFUSED_ATTACHED = {
     "mac_address": "the swarm gives out the addresses; leave it out",
 }
 #: Top-level sections.
+#: The values of `restart`, which Compose also takes as a `restart_policy.condition`.
+RESTART_CONDITIONS = {
+    "always": "any",
+    "unless-stopped": "any",
+    "on-failure": "on-failure",
+    "no": "none",
+}
 REFUSED_SECTIONS = {
     "jobs": "not supported; a service that runs once has deploy.mode: replicated-job",
     "models": REFUSED["models"],
@@ -295,7 +302,11 @@ def _mode(spot: Spot, deploy: Spot) -> dict[str, Any]:
 
 def _restart(spot: Spot, policy: Spot) -> dict[str, Any]:
     if policy:
-        written: dict[str, Any] = {"Condition": policy.at("condition").text()}
+        condition = policy.at("condition")
+        known = {**RESTART_CONDITIONS, "any": "any", "none": "none"}
+        if condition and condition.text() not in known:
+            condition.refuse(f"{condition.text()!r} is not one of {', '.join(known)}")
+        written: dict[str, Any] = {"Condition": known.get(condition.text(), "")}
         for key, field in (("delay", "Delay"), ("window", "Window")):
             if policy.at(key):
                 written[field] = duration(policy.at(key))
@@ -306,14 +317,12 @@ def _restart(spot: Spot, policy: Spot) -> dict[str, Any]:
     if not restart.text():
         return {}  # the swarm keeps its services running
     asked: dict[str, Any] = restart.read(parse_restart, {"Name": "no", "MaximumRetryCount": 0})
-    conditions = dict.fromkeys(("always", "unless-stopped"), "any")
-    conditions |= {"on-failure": "on-failure", "no": "none"}
-    if asked["Name"] not in conditions:
-        restart.refuse(f"{asked['Name']!r} is not one of {', '.join(conditions)}")
+    if asked["Name"] not in RESTART_CONDITIONS:
+        restart.refuse(f"{asked['Name']!r} is not one of {', '.join(RESTART_CONDITIONS)}")
         return {}
-    condition = conditions[asked["Name"]]
+    written = {"Condition": RESTART_CONDITIONS[asked["Name"]]}
     attempts = asked["MaximumRetryCount"]
-    return {"Condition": condition, **({"MaxAttempts": attempts} if attempts else {})}
+    return {**written, **({"MaxAttempts": attempts} if attempts else {})}
 
 
 def _update(spot: Spot) -> dict[str, Any]:

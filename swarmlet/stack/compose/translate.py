@@ -6,12 +6,13 @@ Pure but for the files that *sources* reads.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import field, replace
 from typing import Any
 
 from swarmlet.model.networkoptions import LAN_MODES
 from swarmlet.model.routes import LABEL as ROUTES
 from swarmlet.model.routes import join_routes
+from swarmlet.stack.compose.binds import Binds
 from swarmlet.stack.compose.builds import write_builds
 from swarmlet.stack.compose.container import encode
 from swarmlet.stack.compose.contents import content_of, environment_of, labels_of
@@ -19,7 +20,9 @@ from swarmlet.stack.compose.environment import Sources
 from swarmlet.stack.compose.loader import Project, load
 from swarmlet.stack.compose.merging import merge
 from swarmlet.stack.compose.order import in_order
+from swarmlet.stack.compose.routes import tell_other_proxies
 from swarmlet.stack.compose.services import REFUSED_SECTIONS, write_service
+from swarmlet.stack.compose.source import unset_variables, write_source
 from swarmlet.stack.document import Findings, Map, Spot, names_text
 from swarmlet.stack.exportnote import NOT_OURS, SECTION, read_remainder, with_remainder
 from swarmlet.stack.labels import DEFAULT, is_external, labelled, real_name
@@ -64,6 +67,12 @@ class Stack:
     external_volumes: Mapping[str, Sequence[str]] = frozendict()
     #: sources of binds that the file gives as relative paths: they are made if they are missing
     relative_paths: Collection[str] = ()
+    #: The rest is for its revision. What was said of the files:
+    warnings: Sequence[str] = field(default=(), compare=False)
+    #: variable that is taken as empty -> why that is refused where nobody watches
+    unset: Mapping[str, str] = field(default=frozendict(), compare=False)
+    #: the files, without the content of secrets (model/stacksource.py)
+    source: str = field(default="", compare=False, repr=False)
 
 
 def read_stack(
@@ -99,13 +108,16 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
             del root.at("services").value[short]  # not a service: it only holds an anchor
     partners = find_partners(root.at("services"))
     _make_jobs(root.at("services"), partners)
+    tell_other_proxies(root.at("services"))
     services, waits = {}, {}
     used: dict[str, None] = {}
+    binds = Binds(name, project)
     for short, spot in root.at("services").entries():
         variables = environment_of(spot, project.sources)
         if spot.at("label_file"):
             spot.value["labels"] = labels_of(spot, project.sources)
         spec = write_service(name, short, spot, root, variables)
+        binds.replace(spot, spec["TaskTemplate"]["ContainerSpec"])
         services[spec["Name"]] = spec
         waits[spec["Name"]] = _waits(name, spot, root.at("services"))
         if not spot.at("network_mode") or spot.at("network_mode").text() in ("bridge", "default"):
@@ -121,6 +133,12 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
     _check_order(waits, root.at("services"), name)
     builds = write_builds(name, project, root)
     bound = [full for full, spec in services.items() if _binds(spec, project)]
+    is_on_node = project.sources.list_files is None
+    for full in () if is_on_node else bound:
+        root.at("services", full.removeprefix(f"{name}_"), "volumes").refuse(
+            "mounts the directory of the Compose file, which is on no node, by an absolute path; "
+            "write ./PATH:TARGET:ro, or use a volume"
+        )
     stack = _with_remainders(Stack(name, services, builds=builds, waits=waits, bound=bound), root)
     tasks = [spec["TaskTemplate"] for spec in stack.services.values()]
     targets = {one["Target"] for task in tasks for one in task.get("Networks") or ()}
@@ -135,7 +153,7 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
             external["network"].append(real)
         else:
             networks[real] = _network(name, real, spot)
-    files: dict[str, dict[str, Document]] = {"secret": {}, "config": {}}
+    files: dict[str, dict[str, Document]] = {"secret": {}, "config": binds.configs}
     for kind, found in files.items():
         for short, spot in root.at(f"{kind}s").entries():
             real = real_name(name, short, spot)
@@ -145,9 +163,14 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
                 found[real] = _payload(kind, name, real, spot, project.sources)
     volumes = root.at("volumes").entries()
     outside = {real_name(name, short, spot) for short, spot in volumes if is_external(spot)}
+    folder = f"{project.folder.rstrip('/')}/"
+    unset = unset_variables(project)
     return replace(
         stack,
-        relative_paths=project.mounted,
+        warnings=[str(one).removeprefix(folder) for one in findings.remarks],
+        unset={key: text.removeprefix(folder) for key, text in unset.items()},
+        source=write_source(project, files["secret"], has_builds=bool(builds)),
+        relative_paths=project.mounted if is_on_node else (),
         external_volumes={
             full: sorted(outside.intersection(one.get("Source") for one in mounts(spec, "volume")))
             for full, spec in stack.services.items()
@@ -342,6 +365,6 @@ def _payload(kind: str, stack: str, name: str, spot: Spot, sources: Sources) -> 
         if kind == "config":
             spot.remark("is empty; the swarm keeps no empty config, so it gets an empty line")
             data = encode(b"\n")
-        else:  # an empty line could become a password
+        elif not sources.keeps_secrets:  # an empty line could become a password
             spot.remark("is empty, so it cannot be created; if it exists, it keeps its content")
     return {**written, "Data": data}

@@ -33,6 +33,14 @@ def project(files, **fields):
         project({"compose.yaml": WEB % "command: $A", ".env": "X=USE\nA=${X}D\nB=${SHELL}"}),
         project({"compose.yaml": WEB % "command: '${A:-$B}'", ".env": "A=USED\nB=OTHER"}),
         project({"compose.yaml": WEB % "command: $OWN", ".env": "OWN=OTHER"}),
+        project(
+            {
+                "compose.yaml": WEB % "volumes: ['./$SWARMLET_SITE:/c:ro']",
+                "a/f": "USED",
+                "b/OTHER": "OTHER",
+            },
+            listings={"/p/a": {"f": False}, "/p/b": {"OTHER": False}},
+        ),
         project({"compose.yaml": WEB % "env_file: .env", ".env": "A=USED"}),
         project({"compose.yaml": WEB % "env_file: [{path: e, format: raw}]", "e": "OWN"}),
         project(
@@ -63,7 +71,7 @@ def test_a_share_has_what_its_site_uses_and_nothing_else(whole):
     variables = {"OWN": "USED", "SPARE": "OTHER"}
     share, own = whole.share_of("a", variables)
     share = Project.unpack(share.pack())
-    text = json.dumps([share.files, share.variables, own])
+    text = json.dumps([share.files, share.listings, share.variables, own])
     assert ("USED" in text, "OTHER" in text) == (True, False)
     assert share.translate("a", own) == whole.translate("a", variables)
     assert share.share_of("a", own) == (share, own), "or a site would store it again and again"

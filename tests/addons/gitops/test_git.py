@@ -6,6 +6,7 @@ import random
 import ssl
 import subprocess
 import threading
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,6 +18,7 @@ from swarmlet.api.convert.service import read_service_spec
 from swarmlet.fields.errors import SpecError
 from tests.addons.gitops.gitserver import LOGIN, TOKEN, Repository, Server
 from tests.addons.ingress.pairs import pair
+from tests.stack.reading import mounted_files
 
 PLAIN = "services: {web: {image: 'app:${TAG:-1}'}}"
 
@@ -192,9 +194,70 @@ def test_sizes_are_limited(repository, source, server, monkeypatch):
     assert server.fetches == 2
 
 
-def test_files_of_the_repository_cannot_be_mounted(repository, source):
-    repository.commit({"compose.yaml": "services: {web: {image: a, volumes: ['../../etc:/x']}}"})
-    assert "give them as `configs`" in fault_of(source({"AllowHostAccess": "true"}))
+def test_files_of_the_repository_are_mounted_read_only(repository, source):
+    def bind(text):
+        repository.commit({"compose.yaml": f"services: {{web: {{image: a, volumes: ['{text}']}}}}"})
+        return source({"AllowHostAccess": "true"})
+
+    repository.commit({"conf/a b": "1", "conf/sub/run": "2", "config": "3"})
+    (repository.folder / "conf/sub/run").chmod(0o755)
+    stack = bind("./conf:/etc/x:ro").wanted().read()
+    assert mounted_files(stack) == {"/etc/x/a b": (b"1", 0o444), "/etc/x/sub/run": (b"2", 0o555)}
+    assert mounted_files(bind("./config:/c:ro").wanted().read()) == {"/c": (b"3", 0o444)}
+    assert "/app/conf/a b" in mounted_files(bind(".:/app:ro").wanted().read())
+    assert "outside the repository" in fault_of(bind("../../etc:/x:ro"))
+    assert "./data: the commit has no such file" in fault_of(bind("./data:/x:ro"))
+    assert "add `:ro`" in fault_of(bind("./conf:/x"))
+    (repository.folder / "conf/link").symlink_to("../config")
+    assert "./conf/link: it is a symbolic link" in fault_of(bind("./conf:/x:ro"))
+
+
+@pytest.mark.parametrize(
+    ("content", "said"),
+    [
+        (f"version https://git-lfs.github.com/spec/v1\noid sha256:{7:064}\nsize 9\n", "Git LFS"),
+        (b"\0GITCRYPT\0" + bytes(range(20)), "git-crypt"),
+    ],
+)
+def test_what_only_stands_for_a_file_is_refused(repository, source, content, said):
+    texts = (
+        "{services: {web: {image: a}}, secrets: {s: {file: f}}}",
+        "{services: {web: {image: a}}, configs: {s: {file: f}}}",
+        "{services: {web: {image: a, env_file: [{path: f, required: false}]}}}",
+        "{services: {web: {image: a, volumes: ['./f:/f:ro']}}}",
+    )
+    files = {f"{number}.yml": text for number, text in enumerate(texts)}
+    repository.commit({**files, "f": content, "e/compose.yaml": PLAIN, "e/.env": content})
+    for path in (*files, "e"):
+        assert said in fault_of(source({"Path": path}))
+    repository.commit({"compose.yaml": PLAIN})
+    assert image_of(source()) == "app:1", "a file that the stack does not use is no reason"
+
+
+def test_a_name_of_both_a_branch_and_a_tag_is_refused(repository, source):
+    repository.commit({"compose.yaml": PLAIN})
+    repository.git("tag", "main")
+    repository.commit({".env": "TAG=2"})
+    assert "--ref refs/heads/main or --ref refs/tags/main" in fault_of(source({"Ref": "main"}))
+    refs = "refs/heads/main", "refs/tags/main", ""
+    assert [image_of(source({"Ref": ref})) for ref in refs] == ["app:2", "app:1", "app:2"]
+
+
+def test_a_commit_that_is_no_tip_is_fetched_without_protocol_2(repository, source, monkeypatch):
+    monkeypatch.setattr(git, "CONFIG", f"[protocol]\nversion = 0\n{git.CONFIG}")
+    monkeypatch.setattr(git, "DEPTHS", (2, git.DEPTHS[-1]))
+    commits = [repository.commit({"compose.yaml": PLAIN, ".env": f"TAG={n}"}) for n in range(4)]
+    assert [image_of(source({"Ref": commits[n]})) for n in (0, 2)] == ["app:0", "app:2"]
+    assert "has the commit 1111" in fault_of(source({"Ref": "1" * 40}))
+
+
+def test_warnings_name_files_as_the_repository_does_and_no_values(repository, source):
+    text = "services: {web: {image: a, links: [$OTHER], command: $WORD}}"
+    repository.commit({"compose.yaml": "include: [a/web.yml]", "a/web.yml": text})
+    stack = source(credentials={"Variable.OTHER": "hunter2"}).wanted().read()
+    assert {one.partition(":")[0] for one in stack.warnings} == {"a/web.yml"}
+    assert "hunter2" not in str(stack.warnings)
+    assert stack.unset["WORD"].startswith("a/web.yml:1: the variable WORD is not set")
 
 
 @pytest.mark.parametrize(
@@ -223,10 +286,8 @@ def test_a_refusal_quotes_no_argument_and_no_value(setting):
     """Viewers read why a commit cannot be deployed."""
     files = {"compose.yaml": f"services: {{web: {{image: a, {setting}}}}}", "lines": "A MARK"}
 
-    def read(path):
-        return files.get(path, "").encode()
-
-    stack, faults = read_project("shop", read, {"Path": "compose.yaml"}, {})
+    commit = SimpleNamespace(read=lambda path: files.get(path, "").encode())
+    stack, faults = read_project("shop", commit, {"Path": "compose.yaml"}, {})
     if not faults:
         with pytest.raises(SpecError) as refusal:
             check_asked(read_service_spec(stack.services["shop_web"]))
