@@ -9,18 +9,18 @@ from swarmlet.adopt.inventory import AdoptError, Document
 from swarmlet.adopt.plan import Plan
 from swarmlet.adopt.projects import name_of
 from swarmlet.client.sync import Client
+from swarmlet.client.waiting import looks
 
-#: Seconds for which everything has to run without a restart, and between two polls.
-STEADY_SECONDS, POLL_SECONDS = 5.0, 0.2
+#: Seconds for which everything has to run without a restart.
+STEADY_SECONDS = 5.0
 
 
 def wait_until(what_is_missing: Callable[[], str], seconds: float) -> None:
     """Poll until *what_is_missing* returns "". Raises AdoptError with its last answer."""
-    deadline = time.monotonic() + seconds
-    while missing := what_is_missing():
-        if time.monotonic() > deadline:
-            raise AdoptError(f"{missing}, after {seconds:g} seconds")
-        time.sleep(POLL_SECONDS)  # noqa: TID251 (the command line has no event loop)
+    for _ in looks(None, seconds=seconds):  # Docker has no watch
+        if not (missing := what_is_missing()):
+            return
+    raise AdoptError(f"{missing}, after {seconds:g} seconds")
 
 
 def wait_until_healthy(client: Client, plan: Plan, seconds: float) -> None:

@@ -16,6 +16,7 @@ from swarmlet.cli.common import (
 )
 from swarmlet.cli.declare import Between, Choice, File, Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import inspect_each, parse_time, show
+from swarmlet.client.waiting import looks
 from swarmlet.docker.parsing import parse_pair
 from swarmlet.docker.units import human_age
 from swarmlet.util.numerals import parse_duration
@@ -72,9 +73,9 @@ def init(app: App, addresses: tuple[str, ...], listen: str | None) -> None:
 
 def _wait_for_process(app: App) -> str:
     """Return "" once the hub listens or the site has its link, and otherwise why not."""
-    deadline = time.monotonic() + START_SECONDS
-    while (error := app.client.get(PATH)["Error"]) and time.monotonic() < deadline:
-        time.sleep(0.2)  # noqa: TID251 (the command line has no event loop)
+    for _ in looks(app.client, "fleet", seconds=START_SECONDS):
+        if not (error := app.client.get(PATH)["Error"]):
+            break
     return str(error)
 
 

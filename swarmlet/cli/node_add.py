@@ -14,7 +14,6 @@ import sys
 import tarfile
 import tempfile
 import threading
-import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
@@ -27,6 +26,7 @@ from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.node import update_node
 from swarmlet.cli.swarm import manager_addresses
 from swarmlet.client.sync import ClientError, Refused
+from swarmlet.client.waiting import looks
 from swarmlet.docker.parsing import parse_pair
 from swarmlet.model import ARCHITECTURES
 from swarmlet.upgrade.archive import opened
@@ -238,12 +238,10 @@ class Adder:
         return self._wait_ready(node)
 
     def _wait_ready(self, node: str) -> str:
-        until = time.monotonic() + READY_SECONDS
-        while (document := self._app.client.get(f"/nodes/{node}"))["Status"]["State"] != "ready":
-            if time.monotonic() > until:
-                raise Failure("it has joined but is not ready; see `swarmlet node ls`")
-            time.sleep(0.2)  # noqa: TID251 (the command line has no event loop)
-        return f"{document['Description']['Hostname']} is a {_role_of(document)} of this swarm"
+        for _ in looks(self._app.client, "node", seconds=READY_SECONDS, every=1.0):
+            if (found := self._app.client.get(f"/nodes/{node}"))["Status"]["State"] == "ready":
+                return f"{found['Description']['Hostname']} is a {_role_of(found)} of this swarm"
+        raise Failure("it has joined but is not ready; see `swarmlet node ls`")
 
 
 def _role_of(node: Any) -> str:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import time
-
 from swarmlet.cli.app import App, Failure, Misuse, complain, emit, progress
 from swarmlet.cli.declare import Parsed, option
+from swarmlet.client.waiting import looks
 from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.client.sync import Refused
 lazy from swarmlet.fields.errors import SpecError
@@ -18,8 +17,8 @@ if TYPE_CHECKING:
 
     from swarmlet.model import Proxy
 
-#: Seconds for the nodes to start a proxy, and between two looks whether they have.
-WAIT_SECONDS, LOOK_EVERY = 30.0, 0.2
+#: Seconds for the nodes to start a proxy.
+WAIT_SECONDS = 30.0
 CA_PATH = "/swarmlet/ingress/ca"
 
 node_label_option = option(
@@ -84,13 +83,11 @@ def enable_proxy(app: App, name: str, title: str, document: dict[str, Any]) -> N
 
 def wait_for_nodes(app: App, path: str, is_whole: Callable[[Any], bool] = bool) -> Any:
     """Return the proxy's document once no node is starting it, and the document *is_whole*."""
-    until = time.monotonic() + WAIT_SECONDS
-    while True:
+    for _ in looks(app.client, "proxy", "node", seconds=WAIT_SECONDS):
         found = app.client.get(path)
-        is_settled = all(node["State"] != "starting" for node in found["Nodes"])
-        if (is_settled and is_whole(found)) or time.monotonic() >= until:
-            return found
-        time.sleep(LOOK_EVERY)  # noqa: TID251 (the command line has no event loop)
+        if all(node["State"] != "starting" for node in found["Nodes"]) and is_whole(found):
+            break
+    return found
 
 
 def troubles_of(title: str, nodes: list[dict[str, str]]) -> list[str]:
@@ -124,15 +121,15 @@ def print_root(app: App, group: str, *, rotate: bool, overlap: int | None, finis
 
 def explain_root(app: App, group: str) -> None:
     """After `enable`: say which names the root permits, once the leader has made it."""
-    until = time.monotonic() + WAIT_SECONDS
-    while True:
+    for _ in looks(app.client, "issuer_key", seconds=WAIT_SECONDS):
         try:
             root = app.client.get(CA_PATH)
             break
         except Refused as exc:
-            if exc.status != 404 or time.monotonic() >= until:
+            if exc.status != 404:
                 raise
-        time.sleep(LOOK_EVERY)  # noqa: TID251 (the command line has no event loop)
+    else:
+        root = app.client.get(CA_PATH)
     if root.get("Permitted") is not None:
         emit(_permitted(root))
         emit("A --domain that you add later means a new root on every device.")

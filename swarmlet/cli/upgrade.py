@@ -10,6 +10,7 @@ from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import show
 from swarmlet.client.sync import ClientError, Refused
+from swarmlet.client.waiting import looks
 from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.upgrade.archive import read_manifest_untrusted
 lazy from swarmlet.upgrade.layout import UpgradeError
@@ -128,16 +129,17 @@ def _follow(app: App) -> Any:
 
 def _statuses(app: App) -> Iterator[Any]:
     answered = time.monotonic()
-    while time.monotonic() - answered < AWAY_SECONDS:
+    for _ in looks(app.client, "upgrade", every=LOOK_EVERY):
         try:
             status = app.client.get(PATH)
         except ClientError as exc:  # this node's daemon restarts, too
             if isinstance(exc, Refused) and exc.status < 500:
                 raise
+            if time.monotonic() - answered > AWAY_SECONDS:
+                return
         else:
             answered = time.monotonic()
             yield status
-        time.sleep(LOOK_EVERY)  # noqa: TID251 (the command line has no event loop)
 
 
 def _show_nodes(status: Any, words: dict[str, str]) -> None:

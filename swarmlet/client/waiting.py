@@ -17,7 +17,7 @@ PAUSE_SECONDS = 0.05
 
 
 def looks(
-    client: Client, *kinds: str, seconds: float = float("inf"), every: float = 0.2
+    client: Client | None, *kinds: str, seconds: float = float("inf"), every: float = 0.2
 ) -> Iterator[None]:
     """Yield at once, and then whenever the caller should look again, for so many *seconds*.
 
@@ -30,7 +30,7 @@ def looks(
         if (now := time.monotonic()) >= deadline:
             return
         due = min(now + every, deadline)
-        if kinds:
+        if client and kinds:
             _sleep(PAUSE_SECONDS)
             wait = f"{max(due - time.monotonic(), 0):.3f}"
             try:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import trio
+lazy import trio
 
 
 class Backoff:

@@ -21,6 +21,7 @@ from swarmlet.addons.backups.catalog import TAG, Snapshot
 from swarmlet.files import memfd
 from swarmlet.model import backups
 from swarmlet.model.backups import is_directory, without_passwords
+from swarmlet.util.backoff import Backoff
 
 #: Restic retries an unreachable server for a quarter of an hour.
 OPEN_SECONDS = 60.0
@@ -128,15 +129,14 @@ class Restic:
 
     def patiently[T](self, work: Callable[[], T], seconds: float = SHARED_LOCK_SECONDS) -> T:
         """Repeat *work* while it raises Locked. Restic itself waits only since 0.16."""
-        deadline, pause = time.monotonic() + seconds, 1.0
+        deadline, backoff = time.monotonic() + seconds, Backoff(1.0, LOCK_PAUSE_SECONDS_MAX)
         while True:
             try:
                 return work()
             except Locked:
-                if time.monotonic() + pause > deadline:
+                if time.monotonic() + (pause := backoff.take()) > deadline:
                     raise
             time.sleep(pause)  # noqa: TID251 (a process of its own)
-            pause = min(2 * pause, LOCK_PAUSE_SECONDS_MAX)
             self.remove_stale_locks()
 
     def read(self, snapshot: str, name: str) -> Generator[bytes]:

@@ -22,6 +22,7 @@ from swarmlet.addons.backups.contents import (
 )
 from swarmlet.addons.backups.restic import BackupError, Restic
 from swarmlet.client.sync import Client, ClientError, Refused
+from swarmlet.client.waiting import looks
 from swarmlet.model.localvolumes import is_of_one_node
 from swarmlet.model.restores import REHEARSAL_FOLDER, REHEARSE
 
@@ -216,13 +217,13 @@ def wait_for_services(client: Client, seconds: float) -> dict[str, str]:
     """Return each service that is not a job, with why it does not run; "" if it does."""
     deadline = time.monotonic() + seconds
     steady_at = time.monotonic() + STEADY_SECONDS
-    while True:
+    for _ in looks(client, "task", every=LOOK_SECONDS):
         found, now = _look_at_services(client), time.monotonic()
         if any(found.values()):
             steady_at = now + STEADY_SECONDS
         if now >= (deadline if any(found.values()) else steady_at):
-            return found
-        time.sleep(LOOK_SECONDS)  # noqa: TID251 (the command line)
+            break
+    return found
 
 
 def _look_at_services(client: Client) -> dict[str, str]:

@@ -23,6 +23,7 @@ from swarmlet.http.exchange import Headers, values_of
 from swarmlet.http.upstream import end_to_end
 from swarmlet.images.errors import ImageError
 from swarmlet.images.http import HttpClient, Origin, split_url
+from swarmlet.util.backoff import Backoff
 from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
@@ -122,11 +123,12 @@ class Callbacks:
             lambda _: default_context(), advice="correct it there", resolve=self._resolve
         )
         headers, reason = _headers_of(outcome), ""
+        backoff = Backoff(FIRST_PAUSE, CALLBACK_SECONDS)
         try:
             with trio.move_on_after(CALLBACK_SECONDS):
                 for number in range(TRIES):
                     if number:
-                        await trio.sleep(FIRST_PAUSE * 2 ** (number - 1))
+                        await backoff.sleep()
                     reason = "no answer in time"
                     try:
                         with trio.move_on_after(TRY_SECONDS):

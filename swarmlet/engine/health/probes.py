@@ -24,6 +24,7 @@ from swarmlet.engine.health.config import as_asked
 from swarmlet.model import ContainerTemplate, Healthcheck
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.backoff import Backoff
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import wait_any
 
@@ -117,21 +118,20 @@ class Probes:
                     self._gate.seconds_paused += trio.current_time() - looked_at
 
     async def _follow_start(self, check: Healthcheck) -> str:
-        gate, pause = self._gate, FIRST_PAUSE
+        gate, backoff = self._gate, Backoff(min(FIRST_PAUSE, check.interval), check.interval)
         gate.first_try = gate.first_try or trio.current_time() - self._started_at
         while reason := await self._ask_started(check):
             if self._is_late(check, gate.first_try):
                 log_output(self._container.id, self._output)
                 return f"its start check has not passed: {reason}"
             self._set(True, "")
-            await trio.sleep(min(pause, check.interval))
-            pause = min(2 * pause, check.interval)
+            await backoff.sleep()
         gate.has_started = True
         self._tell()
         return ""
 
     async def _follow_ready(self, check: Healthcheck) -> None:
-        gate, pause = self._gate, FIRST_PAUSE
+        gate, backoff = self._gate, Backoff(min(FIRST_PAUSE, check.interval), check.interval)
         while True:
             reason = await self._ask(check)
             gate.failures = gate.failures + 1 if reason else 0
@@ -143,8 +143,7 @@ class Probes:
                 if is_news and not gate.error:
                     log_output(self._container.id, self._output)
                 self._set(True, gate.error or (f"not ready: {reason}" if is_news else ""))
-            await trio.sleep(check.interval if gate.was_ready else min(pause, check.interval))
-            pause = min(2 * pause, check.interval)
+            await trio.sleep(check.interval if gate.was_ready else backoff.take())
 
     async def _ask(self, check: Healthcheck) -> str:
         """Return why the check has failed; "" if it has passed."""
