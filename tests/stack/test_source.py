@@ -11,8 +11,10 @@ from swarmlet.model.stacksource import unpack_source
 from swarmlet.stack.compose.environment import Sources
 from swarmlet.stack.compose.translate import read_stack
 from swarmlet.stack.document import Findings, Unreadable
+from swarmlet.stack.kubernetes.manifests import read_manifests
 from swarmlet.stack.serialization import dump_stack, load_stack
 from swarmlet.stack.unattended import unset_faults
+from swarmlet.stack.yamlfile import read_documents
 
 WEB = "services: {web: {image: 'a:${TAG:-1}', %s}}\n"
 FROM_VARIABLE = "secrets: {pw: {environment: PW}}"
@@ -97,6 +99,20 @@ def test_files_that_are_not_kept_are_named():
     source = source_of(translate({"compose.yaml": text, "large": large, **files}))
     assert list(source["Files"]) == ["compose.yaml", "small"]
     assert (source["Withheld"], source["OnNode"]) == (["copy", "pw", "large"], ["data"])
+
+
+def test_the_source_of_manifests_has_the_objects_of_its_namespace_but_no_secret():
+    def read(data):
+        return read_manifests(read_documents(data, "a.yaml"), Findings())
+
+    pod = "{kind: Pod, spec: {containers: [{name: c, image: a}]}, "
+    pod += "metadata: {name: %s, namespace: %s}}"
+    secret = "{kind: Secret, metadata: {name: s, namespace: a}, stringData: {pw: HIDDEN}}"
+    items = ", ".join([pod % ("web", "a"), pod % ("db", "b"), secret])
+    stack, _ = read(f"kind: List\nitems: [{items}]".encode())
+    (text,) = source_of(stack)["Files"].values()
+    assert b"HIDDEN" not in text
+    assert [one.services for one in read(text)] == [stack.services]
 
 
 def test_a_damaged_source_is_an_error():

@@ -22,8 +22,9 @@ from swarmlet.model.devices import is_own
 from swarmlet.model.podnames import DOMAIN
 from swarmlet.model.routes import LABEL as ROUTES
 from swarmlet.model.specs import ORDINAL, RECREATE
+from swarmlet.model.stacksource import pack_source
 from swarmlet.stack.compose.translate import Stack
-from swarmlet.stack.document import Findings, Items, Map, Place, Spot
+from swarmlet.stack.document import Findings, Items, Map, Place, Spot, plain
 from swarmlet.stack.exportnote import (
     ANNOTATION,
     Remainder,
@@ -61,12 +62,16 @@ from swarmlet.stack.kubernetes.volumes import (
 from swarmlet.stack.labels import DEFAULT, IMAGE, OWN_ROUTES, SELECTED, labelled, scoped
 from swarmlet.stack.origins import AUTOSCALER, note_origin, take_origins
 from swarmlet.stack.sidecars import all_containers, references
+from swarmlet.stack.yamlfile import write_documents
 from swarmlet.util.numerals import is_number
 
 # What the settings of a pod name, and its task will not find.
 #
 # Such a program starts, and then fails with a name that is right in Kubernetes.
 
+SOURCE = "/manifests.yaml"
+#: Kinds that have no namespace.
+OF_THE_CLUSTER = "PersistentVolume", "StorageClass"
 
 #: Each pair of words in a host's name that may be a Service and its namespace.
 _HOST = re.compile(r"(?<![\w-])([a-z0-9-]+)\.(?=([a-z0-9-]+)(\.svc\b|(?![\w.-])))")
@@ -216,11 +221,21 @@ def read_manifests(
     for name in dict.fromkeys(names):
         noted = [one for at, one in remainders if at == name]
         objects = [(m.kind, m.name) for m in found if m.namespace == name]
-        stacks.append(replace(_stack(name, services.get(name, {}), known, noted), objects=objects))
+        stack = _stack(name, services.get(name, {}), known, noted)
+        warnings = list(map(str, findings.remarks))
+        source = _source(m for m in found if m.namespace == name or m.kind in OF_THE_CLUSTER)
+        stacks.append(replace(stack, objects=objects, warnings=warnings, source=source))
     if not (stacks or findings.refusals or any(m.kind in WORKLOADS for m in found)):
         place = found[0].spot.place if found else Place("", 0)
         Spot(None, findings, (), place).refuse(f"has nothing that runs: {', '.join(WORKLOADS)}")
     return stacks
+
+
+def _source(manifests: Iterable[Manifest]) -> str:
+    """One file with the objects that have an effect. Without its Secrets a stack keeps them."""
+    kept = [plain(m.spot.value) for m in manifests if m.kind in KINDS and m.kind != "Secret"]
+    files = {SOURCE: write_documents(*kept).encode(errors="replace")}
+    return pack_source(files, "/", {"Paths": [SOURCE]}, Format="kubernetes") if kept else ""
 
 
 def _stack(
