@@ -175,7 +175,7 @@ def describe(operation: Operation) -> str:
     return f"{type(operation).__name__.lower()} {name}"
 
 
-# What callers ask of the reconciler's loop. All calls until it takes a wish up share that one.
+# What callers ask of the reconciler's loop. All calls until it takes a request up share that one.
 
 
 @dataclass(slots=True)
@@ -214,7 +214,7 @@ HEALS_PUT_OFF_MAX = 4
 NOTICE_SECONDS = 0.5
 #: Seconds until notices are asked for again, after the kernel would not give them.
 NOTICES_AGAIN_SECONDS = 30.0
-#: Looks at the kernel for one wish, and seconds before each of them if the kernel refused
+#: Looks at the kernel for one request, and seconds before each of them if the kernel refused
 #: something at the one before: it may still be busy with what is gone (a namespace is taken apart
 #: in the background, and its VNI is free only then). Without refusals the first look finds work,
 #: the second perhaps what went with a link that was made again, the third nothing.
@@ -283,7 +283,7 @@ class Reconciler:
         self._desired: Parts | None = None
         # Namespaces that may not be as is desired; None: all.
         self._unsure: frozenset[str] | None = None
-        self._wish: Request | None = None
+        self._request: Request | None = None
         self._wake = trio.Event()
         self._changing = trio.Lock()  # held while we change the kernel
         self._notices: Monitor | None = None
@@ -291,7 +291,7 @@ class Reconciler:
         self._measured_for: Underlay | None = None
         self._counts: Counter[str] = Counter()
         self._differing = 0
-        self._differs: NotConverged | None = None  # how the last wish ended
+        self._differs: NotConverged | None = None  # how the last request ended
         self._last_pass_seconds = 0.0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -315,7 +315,7 @@ class Reconciler:
                 with await self._in_thread(subscribe) as notices:
                     self._notices = notices
                     if has_started:
-                        self._next_wish().everything = True  # for what was not told meanwhile
+                        self._next_request().everything = True  # for what was not told meanwhile
                     else:
                         has_started = True
                         task_status.started()
@@ -344,7 +344,7 @@ class Reconciler:
                 if of_host:  # ports are dead meanwhile, and a thousand sandboxes take a second
                     self._doubt(HOST)
             if of_host or told.others:
-                self._next_wish().everything |= told.others
+                self._next_request().everything |= told.others
                 await trio.sleep(NOTICE_SECONDS)
 
     async def _expect_firewall(self) -> None:
@@ -362,12 +362,12 @@ class Reconciler:
                     look = partial(run_in_netns, self._host, has_legacy_tables)
                     is_there = await self._in_thread(look)
                 if is_there:
-                    self._next_wish().everything = True
+                    self._next_request().everything = True
 
     async def _look_at(self, sandbox: str) -> None:
         async with self._changing:
             self._doubt(sandbox)
-        self._next_wish()
+        self._next_request()
 
     async def _keep(self, nursery: trio.Nursery) -> None:
         looked_at = trio.current_time()
@@ -375,44 +375,44 @@ class Reconciler:
             with trio.move_on_after(self._heal_seconds):
                 await self._wake.wait()
             self._wake = trio.Event()
-            wish, self._wish = self._wish or Request(everything=True), None
+            request, self._request = self._request or Request(everything=True), None
             now = trio.current_time()
-            if wish.everything or now - looked_at >= HEALS_PUT_OFF_MAX * self._heal_seconds:
-                wish.everything, looked_at = True, now
-            if wish.topology is None and self._topology is None:
-                wish.error = None  # nothing was ever wanted
-                wish.done.set()
+            if request.everything or now - looked_at >= HEALS_PUT_OFF_MAX * self._heal_seconds:
+                request.everything, looked_at = True, now
+            if request.topology is None and self._topology is None:
+                request.error = None  # nothing was ever wanted
+                request.done.set()
             else:
                 async with self._changing:
-                    await self._grant(wish, nursery)
-                    await self._suspect(wish)
+                    await self._apply(request, nursery)
+                    await self._suspect(request)
 
-    async def _suspect(self, wish: Request) -> None:
-        """See to what the kernel told of while *wish* was granted.
+    async def _suspect(self, request: Request) -> None:
+        """See to what the kernel told of while *request* was applied.
 
         Most are our own changes. But a firewall may have been loaded meanwhile: if it is not sure
         that all were, the host's namespace is looked at again.
         """
         if self._notices is None:
             return
-        if not wish.error and (wish.again or not wish.operations):
+        if not request.error and (request.again or not request.operations):
             return  # nothing was changed here, or all is well again: _follow_notices() sees to it
         try:
-            told = self._notices.read(OwnChanges.by(wish.operations))
+            told = self._notices.read(OwnChanges.by(request.operations))
             if told.deleted:  # a pair of interfaces is made from its bridge's end
                 self._doubt(*bridges_of_host(self._desired or {}))
-            if wish.error:
+            if request.error:
                 return  # it is tried again in any case
             others = told.others or told.lost_neighbour((self._desired or {}).values())
             if not (others or (told.rules and not await self._in_kernel(Pass.has_own_rules))):
                 return
         except Exception as exc:
             self._memory.faults.reason_of(exc, "notices")  # anything may have been told
-            if wish.error:
+            if request.error:
                 return
         self._doubt(HOST)
-        if self._wish is None:
-            self._next_wish().again = True
+        if self._request is None:
+            self._next_request().again = True
 
     def _doubt(self, *namespaces: str) -> None:
         if self._unsure is not None:
@@ -434,9 +434,9 @@ class Reconciler:
             NotConverged: the kernel could not be brought there; it is tried again with every
                 heal, since the topology stays the wanted one.
         """
-        wish = self._next_wish()
-        wish.topology, wish.gives_way, wish.is_awaited = topology, gives_way, is_awaited
-        await wish.wait()
+        request = self._next_request()
+        request.topology, request.gives_way, request.is_awaited = topology, gives_way, is_awaited
+        await request.wait()
 
     @property
     def behind(self) -> frozenset[str]:
@@ -475,14 +475,14 @@ class Reconciler:
 
         Nothing if the same pass has followed a topology: its changes would look like damage.
         """
-        wish = await self._look_at_all()
-        return frozenset(() if wish.topology else (one.resource for one in wish.operations))
+        request = await self._look_at_all()
+        return frozenset(() if request.topology else (one.resource for one in request.operations))
 
     async def _look_at_all(self) -> Request:
-        wish = self._next_wish()
-        wish.everything = True
-        await wish.wait()
-        return wish
+        request = self._next_request()
+        request.everything = True
+        await request.wait()
+        return request
 
     async def wanted(self) -> frozenset[Resource]:
         """Return what the kernel was last to have, once no change is under way."""
@@ -513,47 +513,47 @@ class Reconciler:
             measured_mtu_bytes=self._measured_mtu_bytes,
         )
 
-    def _next_wish(self) -> Request:
-        """Return the wish that the loop takes up next: the same for all calls before that."""
-        if self._wish is None:
-            self._wish = Request()
+    def _next_request(self) -> Request:
+        """Return the request that the loop takes up next: the same for all calls before that."""
+        if self._request is None:
+            self._request = Request()
         self._wake.set()
-        return self._wish
+        return self._request
 
-    async def _grant(self, wish: Request, nursery: trio.Nursery) -> None:
-        if wish.topology is not None:
+    async def _apply(self, request: Request, nursery: trio.Nursery) -> None:
+        if request.topology is not None:
             known = self._topology
-            if known is None or known.underlay != wish.topology.underlay:
-                wish.everything = True  # also to measure
-            self._topology = wish.topology
-        if wish.everything:
+            if known is None or known.underlay != request.topology.underlay:
+                request.everything = True  # also to measure
+            self._topology = request.topology
+        if request.everything:
             self._unsure = None
         assert self._topology is not None
         try:
-            wish.error = await self._try(self._topology, wish)
-            await self._forget(self._topology, wish)
-            while self.behind and not self._pauses(wish):
+            request.error = await self._try(self._topology, request)
+            await self._forget(self._topology, request)
+            while self.behind and not self._pauses(request):
                 if self.with_old_rules:
-                    wish.error = await self._try(self._topology, wish)
-                await self._forget(self._topology, wish)
+                    request.error = await self._try(self._topology, request)
+                await self._forget(self._topology, request)
             await self._announcer.follow(self._topology)
             await self._reopenings.follow(self._topology, nursery)
         except Exception as exc:
             # Waiting callers are told, and the next look is at everything: this loop is shared.
             self._memory.faults.reason_of(exc, "all")
-            wish.error, self._unsure = exc, None
+            request.error, self._unsure = exc, None
         finally:
-            wish.done.set()
+            request.done.set()
 
-    def _pauses(self, wish: Request) -> bool:
-        if wish.topology is None:  # a look leaves the rules to the next converge()
-            return bool(self._wish or self.with_old_rules)
-        return wish.gives_way()
+    def _pauses(self, request: Request) -> bool:
+        if request.topology is None:  # a look leaves the rules to the next converge()
+            return bool(self._request or self.with_old_rules)
+        return request.gives_way()
 
-    async def _try(self, topology: Topology, wish: Request) -> NotConverged | None:
+    async def _try(self, topology: Topology, request: Request) -> NotConverged | None:
         had_firewall = self._designer.tracks_vxlan
         try:
-            operations = await self._converge(topology, wish)
+            operations = await self._converge(topology, request)
         except NotConverged as exc:
             if str(exc) != str(self._differs):
                 logger.warning("network not converged %s", exc)
@@ -562,8 +562,8 @@ class Reconciler:
             return exc
         self._differs = None
         await self._hand_over(topology, frozenset())
-        wish.operations += operations
-        if operations and wish.topology is None:
+        request.operations += operations
+        if operations and request.topology is None:
             self._counts["healed"] += len(operations)
             if len(operations) == 1 and self._designer.tracks_vxlan != had_firewall:
                 logger.info("network rules adapted has_firewall=%s", not had_firewall)
@@ -581,10 +581,10 @@ class Reconciler:
             done = {sandbox: links_of(self._desired, sandbox) for sandbox in there - differing}
             await self._in_thread(partial(self._leeway.note, done, there=there))
 
-    async def _forget(self, topology: Topology, wish: Request) -> None:
+    async def _forget(self, topology: Topology, request: Request) -> None:
         """Make the kernel forget what it remembers of the topology before (staleflows.py)."""
         old, self._remembered = self._remembered, topology
-        choose = partial(self._backlog.next_to_forget, old, topology, wish.is_awaited)
+        choose = partial(self._backlog.next_to_forget, old, topology, request.is_awaited)
         if (due := await self._in_thread(choose)) is None:
             return
         try:
@@ -593,7 +593,7 @@ class Reconciler:
             self._backlog.forget_later(due[0])
             logger.warning("old connections not ended error=%s", exc)
 
-    async def _converge(self, topology: Topology, wish: Request) -> list[Operation]:
+    async def _converge(self, topology: Topology, request: Request) -> list[Operation]:
         if self._desired is None:
             self._designer.care = await self._in_kernel(Pass.care)
             self._designer.filters_bridges = await self._in_kernel(Pass.filters_bridges)
@@ -613,14 +613,14 @@ class Reconciler:
         known, unsure = self._desired, self._unsure
         # Runs in a worker thread while the loop waits for it: with many tasks it takes a while, in
         # which the daemon must not miss its heartbeats.
-        wanted = self._desired = await self._in_thread(partial(self._design, topology, wish))
+        wanted = self._desired = await self._in_thread(partial(self._design, topology, request))
         done: list[Operation] = []
         if known is None or unsure is None:
             self._unsure = None  # until it is known better
         else:
             stale, missing = changes(known, wanted)
             self._unsure = unsure | {r.namespace for r in stale | missing}
-            step = self._backlog.step_of_rules(wish.is_awaited)
+            step = self._backlog.step_of_rules(request.is_awaited)
             done, unsure, left = await self._change(stale, missing, unsure, step)
             wanted = self._desired = self._backlog.put_back(known, wanted, left)
             self._unsure = unsure
@@ -629,12 +629,12 @@ class Reconciler:
         self._unsure = frozenset()
         return done
 
-    def _design(self, topology: Topology, wish: Request) -> Parts:
-        if wish.parts is None:
+    def _design(self, topology: Topology, request: Request) -> Parts:
+        if request.parts is None:
             mtu_bytes = self._underlay_mtu_bytes
-            wish.parts = self._designer.design(self._leeway.as_ever(topology), mtu_bytes)
-        following = RULES_A_STEP if wish.topology else 0
-        return self._backlog.next_rules(self._desired or {}, wish.parts, following)
+            request.parts = self._designer.design(self._leeway.as_ever(topology), mtu_bytes)
+        following = RULES_A_STEP if request.topology else 0
+        return self._backlog.next_rules(self._desired or {}, request.parts, following)
 
     def _has_firewall(self) -> bool:
         try:

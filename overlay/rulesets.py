@@ -72,7 +72,7 @@ from overlay.topology import (
     Sandbox,
     Topology,
 )
-from overlay.underlay import detour_rules, vxlan_rules
+from overlay.underlay import nat_tunnel_rules, vxlan_rules
 
 #: Where a sandbox's programs expect the resolver (Docker's address), and where it listens. A
 #: container may bind 0.0.0.0:53 itself (a DNS server does), so 53 must stay free there; ours
@@ -99,7 +99,7 @@ def host_ruleset(
     ports, drafts = port_ranges(topology, drafts), drafts or Memo()
     ours = naming.inner_links(topology.named_links)
     gateway, ingress = naming.gateway_links(topology.named_links), f'"{naming.ingress_link}"'
-    nat_tunnel = detour_rules(topology, f'"{naming.nat_tunnel_link}"')
+    nat_tunnel = nat_tunnel_rules(topology, f'"{naming.nat_tunnel_link}"')
     vxlan = vxlan_rules(topology, naming, 4, tracks=tracks_vxlan)
     mesh = host_rules(ports, naming, overlay_mtu_bytes, 4, other_nodes(topology, 4))
     open_ports = [(port, f"goto {port.chain}") for port in ports if port.backends]

@@ -73,7 +73,7 @@ def lan_chains(topology: Topology, sandbox: Sandbox, version: int) -> tuple[Chai
     return (Chain("posing", (rule,), "type nat hook output priority -101"),)
 
 
-def detour_rules(topology: Topology, link: str) -> Rules:
+def nat_tunnel_rules(topology: Topology, link: str) -> Rules:
     """Return, by chain, the rules for packets of the NAT tunnel; none where there is none."""
     if topology.nat_tunnel is None:
         return dict.fromkeys(PLACES, ())

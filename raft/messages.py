@@ -196,7 +196,7 @@ class TimeoutNow:
 
 @dataclass(frozen=True, slots=True)
 class TransferLeadership:
-    """A follower's wish that *transferee* should lead, sent on to the leader."""
+    """A follower's request that *transferee* should lead, sent on to the leader."""
 
     term: int
     transferee: ServerId

@@ -5,7 +5,7 @@ scripts/gossip-scale --largest 10000      the whole of it: an hour, and 10 GB of
 scripts/gossip-scale --keep FILE          add to what FILE has; a run that was broken off goes on
 scripts/gossip-scale --write              also put table and plot into docs/
 
-A run is a function of its story, size and seed; tests/swim/scale.py has the stories and checkers.
+A run is a function of its scenario, size and seed; tests/swim/scale.py has those and checkers.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.swim.scale import Found
 
 DOCS = Path(__file__).parent.parent / "docs"
 SIZES = (10, 100, 1_000, 10_000)
-#: size -> runs of a story from different seeds.
+#: size -> runs of a scenario from different seeds.
 SEEDS = {10: 10, 100: 5, 1_000: 1, 10_000: 1}
 BEGIN, END = "<!-- table -->\n", "<!-- end of table -->\n"
 
@@ -48,7 +48,7 @@ STOPPED_MAX = 20
 
 
 @dataclass(frozen=True, slots=True)
-class Story:
+class Scenario:
     title: str
     play: Callable[[int, int], Found]
 
@@ -76,21 +76,21 @@ def partition(size: int, seed: int) -> Found:
     return scale.partition(size, seed, CUT_MAX, longer=5)
 
 
-STORIES = (
-    Story("one falls silent", partial(crash, 0.0)),
-    Story("one falls silent, 10 % of packets lost", partial(crash, 0.1)),
-    Story("one falls silent, 30 % of packets lost", partial(crash, 0.3)),
-    Story("10 % lost, 1 of 20 stopped for 5 s at a time (20 of 10,000)", partial(weather, 0.1)),
-    Story("30 % lost, 1 of 20 stopped for 5 s at a time (20 of 10,000)", partial(weather, 0.3)),
-    Story("a tenth leaves at once (100 of 10,000)", leave),
-    Story("cut in two and healed (10 of 10,000 cut off)", partition),
+SCENARIOS = (
+    Scenario("one falls silent", partial(crash, 0.0)),
+    Scenario("one falls silent, 10 % of packets lost", partial(crash, 0.1)),
+    Scenario("one falls silent, 30 % of packets lost", partial(crash, 0.3)),
+    Scenario("10 % lost, 1 of 20 stopped for 5 s at a time (20 of 10,000)", partial(weather, 0.1)),
+    Scenario("30 % lost, 1 of 20 stopped for 5 s at a time (20 of 10,000)", partial(weather, 0.3)),
+    Scenario("a tenth leaves at once (100 of 10,000)", leave),
+    Scenario("cut in two and healed (10 of 10,000 cut off)", partition),
 )
 #: Figures that are added up over the runs; of the others the median is shown.
 SUMS = frozenset({"member-hours", "members falsely buried", "of the stopped, buried"})
 
 
 def play(number: int, size: int, seed: int) -> Found:
-    return STORIES[number].play(size, seed)
+    return SCENARIOS[number].play(size, seed)
 
 
 def run(largest: int, workers: int, keep: Path | None) -> dict[tuple[int, int], list[Found]]:
@@ -102,7 +102,7 @@ def run(largest: int, workers: int, keep: Path | None) -> dict[tuple[int, int], 
     jobs = [
         (number, size, seed)
         for size in SIZES
-        for number in range(len(STORIES))
+        for number in range(len(SCENARIOS))
         for seed in range(SEEDS[size])
         if size <= largest and (number, size, seed) not in kept
     ]
@@ -116,7 +116,7 @@ def run(largest: int, workers: int, keep: Path | None) -> dict[tuple[int, int], 
                 with keep.open("a") as file:
                     file.write(json.dumps([number, dataclasses.asdict(found)]) + "\n")
             for complaint in found.complaints:
-                print(f"{STORIES[number].title}, {size}, seed {seed}: {complaint}", flush=True)
+                print(f"{SCENARIOS[number].title}, {size}, seed {seed}: {complaint}", flush=True)
     return results
 
 
@@ -132,13 +132,13 @@ def kept_in(keep: Path | None) -> dict[tuple[int, int, int], Found]:
 
 
 def table(results: dict[tuple[int, int], list[Found]]) -> str:
-    """Medians, in the order of the stories, as Markdown."""
+    """Medians, in the order of the scenarios, as Markdown."""
     sizes = sorted({size for _, size in results})
     lines = [
         "| | " + " | ".join(f"{size:,}" for size in sizes) + " |",
         "| --- |" + " ---: |" * len(sizes),
     ]
-    for number, story in enumerate(STORIES):
+    for number, scenario in enumerate(SCENARIOS):
         names = dict.fromkeys(
             name
             for (n, _), runs in results.items()
@@ -147,10 +147,10 @@ def table(results: dict[tuple[int, int], list[Found]]) -> str:
             for name in r.figures
         )
         runs = [len(results.get((number, size), [])) or "" for size in sizes]
-        lines.append(f"| **{story.title}**: runs | " + " | ".join(map(str, runs)) + " |")
+        lines.append(f"| **{scenario.title}**: runs | " + " | ".join(map(str, runs)) + " |")
         for name in names:
             cells = [cell(results.get((number, size), []), name) for size in sizes]
-            lines.append(f"| {story.title}: {name} | " + " | ".join(cells) + " |")
+            lines.append(f"| {scenario.title}: {name} | " + " | ".join(cells) + " |")
     return "\n".join(lines) + "\n"
 
 
@@ -162,7 +162,7 @@ def cell(runs: Iterable[Found], name: str) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
-#: What the plot shows: the names of figures of the first story, and their colours.
+#: What the plot shows: the names of figures of the first scenario, and their colours.
 CURVES = {"suspected": "#999", "first verdict": "#36c", "all know": "#c33"}
 WIDTH, HEIGHT, MARGIN = 640, 360, 56
 

@@ -40,10 +40,10 @@ TIMEOUT = 45.0
 
 
 class Failure(Exception):
-    """The story did not go as told."""
+    """A step did not go as expected."""
 
 
-class Story:
+class Scenario:
     """The commands in order, on the hosts of one lab, with the time that each step took."""
 
     def __init__(self, lab: Lab, managers: int) -> None:
@@ -56,7 +56,7 @@ class Story:
 
     # The steps.
 
-    async def tell(self) -> None:
+    async def play(self) -> None:
         await self.timed("daemons started and ready", self.start_daemons)
         await self.timed("swarmlet init", self.initialise)
         await self.timed(f"{len(self.lab.hosts) - 1} hosts joined and ready", self.join)
@@ -347,11 +347,11 @@ async def run(hosts: int, managers: int, *, keep: bool, installed_in: float) -> 
     try:
         async with Lab(hosts, kept=keep) as lab:
             timings.append((f"{hosts} hosts laid out", time.monotonic() - began))
-            story = Story(lab, managers)
-            await story.tell()
+            scenario = Scenario(lab, managers)
+            await scenario.play()
             if not keep:
-                await story.timed("stopped and uninstalled", story.remove)
-            timings += story.timings
+                await scenario.timed("stopped and uninstalled", scenario.remove)
+            timings += scenario.timings
             if keep:
                 print("\n" + how_to_go_on(lab))
     except (Failure, AssertionError, LabError, OSError) as error:

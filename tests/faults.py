@@ -1,6 +1,6 @@
 """Faults for tests: any function of ours raises when it is called next for one object.
 
-So no step has to be known here, and none that is added later is forgotten: the first run of a story
+So no step has to be known here, and none that is added later is forgotten: the first run of a test
 lists the functions that were called on behalf of the object, and each of the next ones has one of
 them fail. The interpreter's profile function raises in the frame that begins, so a function fails
 as if by its first line, whether it is a coroutine, a generator or a plain one.

@@ -176,7 +176,7 @@ async def test_a_fault_that_a_daemon_has_borne_fails_the_test(
         scope.cancel()
         raise KeyError("odd")
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Lab(1) as lab:
             (told,) = caplog.records
             lab.hosts[0].log.write_text(f"ERROR {told.name} {told.message}")
@@ -184,7 +184,7 @@ async def test_a_fault_that_a_daemon_has_borne_fails_the_test(
     with trio.CancelScope() as scope:
         await Boundary(tmp_path).keep_up(loop)
     with pytest.raises(AssertionError, match=r"h1: .*side loop .*odd"):
-        await story()
+        await scenario()
 
 
 @pytest.fixture

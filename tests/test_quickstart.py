@@ -1,4 +1,4 @@
-"""The story of scripts/quickstart, as it is told to a user: real daemons, a real power cut."""
+"""The scenario of scripts/quickstart, as it is told to a user: real daemons, a real power cut."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def test_three_hosts_become_a_swarm_that_loses_one_and_heals(
 
 
 @pytest.mark.level5
-async def test_a_story_that_goes_wrong_says_why_and_leaves_nothing(
+async def test_a_scenario_that_goes_wrong_says_why_and_leaves_nothing(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     numbers = []

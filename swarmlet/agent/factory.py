@@ -187,12 +187,12 @@ class ContainerFactory:
             published=self.published_of(task),
             partner=partner,
         )
-        wishes = [mount for one in task.template.containers for mount in one.mounts]
-        if host.users_refused or asked.userns or not wishes:
+        requested = [mount for one in task.template.containers for mount in one.mounts]
+        if host.users_refused or asked.userns or not requested:
             return host
         mounts = containers.mounts_of(task, host)
         refused = await taskvolumes.users_refused_by(
-            wishes, mounts, self._volumes, self._supervisor.host
+            requested, mounts, self._volumes, self._supervisor.host
         )
         return replace(host, users_refused=refused)
 

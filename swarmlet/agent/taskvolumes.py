@@ -124,13 +124,13 @@ def _sources(
 ) -> list[tuple[str, str]]:
     """Return what is mounted, each with its type of file system; "" for a path of the host."""
     found = []
-    for wish, mount in zip(asked, mounts, strict=True):
+    for requested, mount in zip(asked, mounts, strict=True):
         if mount.type == "tmpfs":
             continue
         source, fstype = mount.source, ""
         if mount.type == "volume":
             name = Path(mount.source).parent.name
-            own = read_options(wish.driver_options) or volumes.file_system(name)
+            own = read_options(requested.driver_options) or volumes.file_system(name)
             if own is None:
                 continue  # a directory, on the file system of the layers
             source, fstype = own.device, own.type

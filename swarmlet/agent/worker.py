@@ -304,7 +304,7 @@ class StopQueue:
             await report()
             self._network.detach(task)
             with trio.move_on_after(PARTING_TURN), suppress(NetworkFailed):
-                await self._network.wait_attached(task)  # until it is as wished: gone
+                await self._network.wait_attached(task)  # until it is as requested: gone
 
         await self._parting.begin(service, work, PARTING_TURN)
 

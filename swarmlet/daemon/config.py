@@ -172,7 +172,7 @@ class Membership:
     data_card: str = ""  # the host's own address, where a router forwards *data_address* to it
 
     def underlay(self, address: str) -> str:
-        """The address that networks are told for the node at *address*. A card stands for it."""
+        """The address that networks are told for the node at *address*."""
         return self.data_address if self.data_card else address
 
     @property
@@ -213,13 +213,13 @@ class Membership:
             raise TypeError("managers and settings must be lists")
         names = self.cluster, self.node, self.advertise, self.interface, self.data_address
         places = self.listen, *self.managers
-        cards = self.card, self.data_card
-        if not all(isinstance(text, str) for text in (*names, *cards, *places, *self.settings)):
+        own = self.card, self.data_card
+        if not all(isinstance(text, str) for text in (*names, *own, *places, *self.settings)):
             raise TypeError("a name or an address is not a text")
         for place in places:
             parse_address(place)
-        for card in filter(None, cards):
-            ipaddress.ip_address(card)
+        for local in filter(None, own):
+            ipaddress.ip_address(local)
         if self.data_card:
             ipaddress.ip_address(self.data_address)
         return self
@@ -407,10 +407,10 @@ def reach_of(
     """
     if every := re.fullmatch(r"::|\[::\]|(?:\[::\])?(:\d+)", listen):  # as Docker writes it
         listen = ANY_ADDRESS + (every[1] or f":{DEFAULT_PORT}")
-    (host, port), card = parse_address(listen), ""
+    (host, port), local = parse_address(listen), ""
     if host != ANY_ADDRESS:
         host = _given(host)
-        listen, card = format_address((host, port)), host
+        listen, local = format_address((host, port)), host
         if not advertise and _takes_place_of_route(host, toward):
             return Reach(listen=listen, advertise=host)
     if not advertise:
@@ -421,11 +421,11 @@ def reach_of(
             f"{advertise}: nodes are reached at the port that they listen on, here {port}; "
             "leave it out, or choose another with --listen-addr"
         )
-    return _advertised(listen, host, card if may_be_forwarded else "")
+    return _advertised(listen, host, local if may_be_forwarded else "")
 
 
-def _advertised(listen: str, host: str, card: str) -> Reach:
-    """*host* is an address or a name for one. A router may forward it to *card*, if any."""
+def _advertised(listen: str, host: str, local: str) -> Reach:
+    """*host* is an address or a name for one. A router may forward it to *local*, if any."""
     name = "" if _is_address(host) else host
     address = _named(name, is_forwarded=True) if name else host
     reach = Reach(listen=listen, advertise=address, follows_address=bool(name), interface=name)
@@ -434,8 +434,8 @@ def _advertised(listen: str, host: str, card: str) -> Reach:
         return reach  # the host has it, or something on the way translates it
     if not _is_of_other_lan(address):
         return replace(reach, advertise=_given(address))  # of the others, only loopback passes
-    if card and _may_lead_here(card) and (":" in card) == (":" in address):
-        return replace(reach, card=card)
+    if local and _may_lead_here(local) and (":" in local) == (":" in address):
+        return replace(reach, card=local)
     fault = f"{_not_leading(name, address)}; {_it_has()}" if name else _not_own(address)
     raise ValueError(f"{fault}. {IF_FORWARDED}")
 
@@ -449,29 +449,29 @@ def _takes_place_of_route(listened: str, toward: str | None) -> bool:
     return True
 
 
-def data_card_of(text: str, reach: Reach, *, is_named: bool) -> str:
+def local_data_address(text: str, reach: Reach, *, is_named: bool) -> str:
     """Return the interface that a router forwards the data address *text* to; "" if none does.
 
     As in reach_of(), it is the one that the node listens at, which tells this from a mistake in
-    typing if it *is_named* beside it. A node that may come to take the detour has none.
+    typing if it *is_named* beside it. A node that may come to use the NAT tunnel has none.
     """
-    card = parse_address(reach.listen)[0]
+    local = parse_address(reach.listen)[0]
     is_other = text != reach.advertise and _is_of_other_lan(text) and not _is_public(text)
-    may_take_detour = reach.follows_address and not reach.interface
-    is_meant = bool(reach.card) or (is_named and not may_take_detour and _may_lead_here(card))
-    return card if is_other and is_meant and (":" in card) == (":" in text) else ""
+    may_use_nat_tunnel = reach.follows_address and not reach.interface
+    is_meant = bool(reach.card) or (is_named and not may_use_nat_tunnel and _may_lead_here(local))
+    return local if is_other and is_meant and (":" in local) == (":" in text) else ""
 
 
-def data_address_of(text: str, reach: Reach, card: str = "") -> str:
+def data_address_of(text: str, reach: Reach, local: str = "") -> str:
     """Return the address for the packets of networks that *text* names; "" for that of *reach*.
 
-    A router forwards it to *card*, if there is one.
+    A router forwards it to *local*, if there is one.
 
     Raises ValueError: this host cannot have them there.
     """
     if text in ("", reach.advertise, reach.interface):
         return ""
-    is_translated = bool(card) or _is_public(text)
+    is_translated = bool(local) or _is_public(text)
     if not is_translated and _is_of_other_lan(text):
         raise ValueError(f"{_not_own(text)}. {IF_FORWARDED}, with --advertise-addr")
     address = text if is_translated else _given(text)

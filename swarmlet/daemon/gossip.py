@@ -276,7 +276,7 @@ class NodeGossip:
             self._ended.set()
 
     async def run_on_detour(self, datagrams: trio.socket.SocketType) -> None:
-        """Beside run(), gossip over *datagrams* with the addresses of the detour."""
+        """Beside run(), gossip over *datagrams* with the addresses of the NAT tunnel."""
         await self._running.wait()
         assert self._gossip is not None
         await self._gossip.run_beside(datagrams, lambda host: is_in_nat_tunnel(ip_address(host)))

@@ -29,7 +29,7 @@ from swarmlet.daemon.config import (
     Reach,
     Settings,
     data_address_of,
-    data_card_of,
+    local_data_address,
     parse_address,
     remove_log,
 )
@@ -150,9 +150,9 @@ async def follow_settings(membership: Membership, settings: Settings) -> Members
         logger.info("node settings applied listen=%s advertise=%s", reach.listen, reach.advertise)
         changed = dataclasses.replace(changed, **asdict(reach))
         if changed.data_card:  # it is where the node listens; without one the address is of no use
-            card = data_card_of(changed.data_address, reach, is_named=True)
-            kept = changed.data_address if card else ""
-            changed = dataclasses.replace(changed, data_address=kept, data_card=card)
+            local = local_data_address(changed.data_address, reach, is_named=True)
+            kept = changed.data_address if local else ""
+            changed = dataclasses.replace(changed, data_address=kept, data_card=local)
     try:
         await trio.to_thread.run_sync(changed.store, settings.state_dir)
     except OSError as exc:  # a full disk: the next start finds it out again
@@ -250,10 +250,10 @@ async def find_reach(settings: Settings, listen: str, advertise: str, toward: st
 
 
 async def find_data_path(text: str, listen: str, reach: Reach) -> tuple[str, str]:
-    """Return a Membership's data address and data card. *listen* was given beside *text*."""
-    card = data_card_of(text, reach, is_named=bool(listen))
+    """Return a Membership's data address and its local one. *listen* was given beside *text*."""
+    local = local_data_address(text, reach, is_named=bool(listen))
     try:
-        return await trio.to_thread.run_sync(data_address_of, text, reach, card), card
+        return await trio.to_thread.run_sync(data_address_of, text, reach, local), local
     except ValueError as exc:
         raise BadRequest(f"--data-path-addr: {exc}") from exc
 

@@ -20,8 +20,8 @@ from swarmlet.util.waiting import sleep_about
 logger = logging.getLogger(__name__)
 
 EVERY_ADDRESS = "0.0.0.0"
-#: A node is told its address on the detour before the host has it: by so many seconds at most.
-DETOUR_SECONDS = 30.0
+#: A node is told its address on the NAT tunnel before the host has it: by so many seconds at most.
+NAT_TUNNEL_SECONDS = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,14 +69,14 @@ async def follow_detour(
     address: Callable[[], str],
     serve: Callable[[NodeListeners], Awaitable[None]],
 ) -> None:
-    """Have a node that listens at *host* also *serve* its *address* on the detour, if it has one.
+    """Have a node that listens at *host* also *serve* its *address* on the NAT tunnel, if any.
 
     Behind a router, others reach it only there. One that listens at loopback wants no callers.
     """
 
     async def serve_at(own: str) -> None:
         with closing(
-            await open_when_possible(own, port, quiet_seconds=DETOUR_SECONDS)
+            await open_when_possible(own, port, quiet_seconds=NAT_TUNNEL_SECONDS)
         ) as node_port:
             await serve(node_port)
 

@@ -54,7 +54,7 @@ FOLLOWING: Mapping[Stage, frozenset[Stage]] = {
 }
 
 
-class Tie(enum.Enum):
+class Dependency(enum.Enum):
     """How a container stands to those whose namespaces it shares, or that it links to."""
 
     NONE = "none"  # it shares none, or has what they have
@@ -73,7 +73,9 @@ class Operation(enum.Enum):
     REJOIN = "rejoin"  # end it, to be started in the namespaces that the others have now
 
 
-def next_operation(stage: Stage, *, runs: bool, tie: Tie = Tie.NONE) -> Operation:
+def next_operation(
+    stage: Stage, *, runs: bool, dependency: Dependency = Dependency.NONE
+) -> Operation:
     """Return what to do with a container at *stage*, whose process lives if it *runs*."""
     match stage:
         case Stage.FOUND:
@@ -81,10 +83,10 @@ def next_operation(stage: Stage, *, runs: bool, tie: Tie = Tie.NONE) -> Operatio
         case Stage.RUNNING if not runs:
             return Operation.SETTLE
         case Stage.RUNNING:
-            return Operation.REJOIN if tie is Tie.CUT else Operation.WATCH
-        case Stage.WAITING if tie is not Tie.AWAITED:
+            return Operation.REJOIN if dependency is Dependency.CUT else Operation.WATCH
+        case Stage.WAITING if dependency is not Dependency.AWAITED:
             return Operation.START
-        case Stage.RESTING if tie is Tie.LOST:
+        case Stage.RESTING if dependency is Dependency.LOST:
             return Operation.START
     return Operation.WAIT
 

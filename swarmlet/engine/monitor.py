@@ -95,7 +95,7 @@ def read_all(own: EngineState) -> tuple[list[ContainerRecord], dict[str, str]]:
             continue
         if record is None:
             # The record is removed last, or was never written: no container has what is left.
-            own.starter.remove_remains(place)
+            own.starter.remove_leftovers(place)
         else:
             found.append(recordfiles.sharing(record))
     return found, damaged
@@ -454,8 +454,8 @@ class Monitor:
                 await container.bell.wait_beyond(rung)
 
     def _next(self, container: Container) -> Operation:
-        tie = self._own.sandboxes.tie_of(container)
-        operation = next_operation(container.stage, runs=container.runs, tie=tie)
+        dependency = self._own.sandboxes.dependency_of(container)
+        operation = next_operation(container.stage, runs=container.runs, dependency=dependency)
         starts = operation in (Operation.START, Operation.REJOIN)
         return Operation.WAIT if starts and self.is_halted else operation
 

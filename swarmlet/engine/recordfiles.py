@@ -17,10 +17,10 @@ from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
 from swarmlet.util.texts import shared_labels, shared_texts
 
 #: Files in the directory of a container, which has one of them.
-KEPT, FLEETING = "record", "fleeting"
+KEPT, EPHEMERAL = "record", "fleeting"
 
 
-def is_fleeting(record: ContainerRecord) -> bool:
+def is_ephemeral(record: ContainerRecord) -> bool:
     """Whether nothing of the container need outlive a power cut."""
     config = record.config
     # Anonymous volumes are in another directory: without the record nothing would remove them.
@@ -30,8 +30,8 @@ def is_fleeting(record: ContainerRecord) -> bool:
 
 def keep(place: Path, record: ContainerRecord, spares: Spares | None = None) -> None:
     """Leave *record* in *place*. Raises OSError."""
-    passing = is_fleeting(record)
-    name, other = (FLEETING, KEPT) if passing else (KEPT, FLEETING)
+    passing = is_ephemeral(record)
+    name, other = (EPHEMERAL, KEPT) if passing else (KEPT, EPHEMERAL)
     write_record(place / name, record, sync=not passing, spares=None if passing else spares)
     # A disk that has become read-only refuses to remove also what is not there.
     if (place / other).exists():
@@ -47,7 +47,7 @@ def find(place: Path) -> ContainerRecord | None:
     if record is not None:
         return record
     try:
-        return read_record(place / FLEETING, ContainerRecord)
+        return read_record(place / EPHEMERAL, ContainerRecord)
     except DamagedRecord:
         return None
 
@@ -72,5 +72,5 @@ def sharing(record: ContainerRecord) -> ContainerRecord:
 
 def forget(place: Path) -> None:
     """Remove the record. Should a power cut bring it back, it says itself what is to be done."""
-    for name in (KEPT, FLEETING):
+    for name in (KEPT, EPHEMERAL):
         (place / name).unlink(missing_ok=True)

@@ -43,7 +43,7 @@ from swarmlet.engine.hostfiles import HostFiles, edit_or_warn, own_lines, read_h
 from swarmlet.engine.images import as_bind
 from swarmlet.engine.networks.addressing import has_sandbox
 from swarmlet.engine.networks.links import Linked, find_linked, links_of, variables
-from swarmlet.engine.recordfiles import FLEETING, KEPT, forget, is_fleeting
+from swarmlet.engine.recordfiles import EPHEMERAL, KEPT, forget, is_ephemeral
 from swarmlet.engine.records import (
     BY_OTHERS,
     BY_TMPFS,
@@ -415,7 +415,7 @@ class Starter:
         around = SpecInputs(
             layers=layers,
             upper=self.upper(record),
-            fleeting=is_fleeting(record),
+            fleeting=is_ephemeral(record),
             netns=network_beside(pid, netns) if config.userns == "private" else netns,
             joins_network=bool(config.network_of),
             addresses=self._addresses_of(record) if own else (),
@@ -683,12 +683,12 @@ class Starter:
             quota.lift(self.upper(record))
         place = self.place(record)
         for path in place.iterdir() if place.is_dir() else ():
-            if path.name not in (KEPT, FLEETING):
+            if path.name not in (KEPT, EPHEMERAL):
                 remove_all(path)
         forget(place)
-        self.remove_remains(place)
+        self.remove_leftovers(place)
 
-    def remove_remains(self, place: Path) -> None:
+    def remove_leftovers(self, place: Path) -> None:
         if place.is_dir():
             remove_all(place)
 

@@ -1,7 +1,7 @@
 """What the managers decide: which tasks there are, where they run, and who is still there.
 
 The problem. Users say what they want; nodes come, go, fill up and fall silent. The leader has to
-turn the wishes into work for the nodes, again and again, also when it takes over from another
+turn the specs into work for the nodes, again and again, also when it takes over from another
 leader in the middle of a change.
 
 The life of a task

@@ -118,8 +118,10 @@ class Allocator:
                 raise SpecError("IPv4Address", f"{reason}: choose one with --ip6")
         stored = ""
         if pools := network.pools_ipv6:
-            wish = ipv6 or asked.address_ipv6
-            stored = self._claim(network, pools, wish) if wish else self._next(network, pools)
+            requested = ipv6 or asked.address_ipv6
+            stored = (
+                self._claim(network, pools, requested) if requested else self._next(network, pools)
+            )
         return Endpoint(
             network=network.id,
             address=address or self.address(network.id),

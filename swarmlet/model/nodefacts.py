@@ -33,7 +33,7 @@ def usable_facts(facts: NodeFacts) -> NodeFacts:
     keys = facts.tunnel_keys
     if len({key[:1] for key in keys}) < len(keys) or not all(map(TUNNEL_KEY.fullmatch, keys)):
         facts = dataclasses.replace(facts, tunnel_keys=())
-    if not _is_detour(facts.detour_address, facts.detour_key):
+    if not _is_nat_tunnel(facts.detour_address, facts.detour_key):
         facts = dataclasses.replace(facts, detour_address="", detour_key="")
     if facts.underlay_mtu < MTU_MIN + VXLAN_BYTES:
         facts = dataclasses.replace(facts, underlay_mtu=0)
@@ -54,7 +54,7 @@ def _is_beside(other: str, address: str) -> bool:
         return False
 
 
-def _is_detour(address: str, key: str) -> bool:
+def _is_nat_tunnel(address: str, key: str) -> bool:
     try:
         return ipaddress.IPv4Address(address).is_reserved and bool(WIREGUARD_KEY.fullmatch(key))
     except ValueError:

@@ -214,7 +214,7 @@ class NodeFacts:
     #: "0:<Base64>": the number of a WireGuard key of its, and its public half. Others send to the
     #: first. None: it cannot encrypt.
     tunnel_keys: tuple[str, ...] = ()
-    #: Its end of the detour: an address that is also *address* if the node can only dial out, and
+    #: Its end of the NAT tunnel: an address that is *address* if the node can only dial out, and
     #: the public half of a WireGuard key. Empty while no node needs one.
     detour_address: str = ""
     detour_key: str = ""
@@ -236,7 +236,7 @@ def tunnel_port(port: int, number: int) -> int:
 
 
 def nat_tunnel_port(port: int) -> int:
-    """The UDP port of a node's end of the detour, behind those of its keys."""
+    """The UDP port of a node's end of the NAT tunnel, behind those of its keys."""
     return tunnel_port(port, 2)
 
 

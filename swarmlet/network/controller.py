@@ -1,7 +1,7 @@
 """The network controller: one loop that keeps this host's network as its containers need it.
 
 A shell; needs.py makes the topology. A caller that needs a sandbox attaches it and waits; other
-changes (assignments, gossip's verdicts) only poke. Several wishes become one pass.
+changes (assignments, gossip's verdicts) only poke. Several requests become one pass.
 
 It lives as long as the daemon, in a cluster or out of it: tasks bring an assignment, standalone
 containers a LocalTopology. While neither is there, nothing of ours is in the kernel.
@@ -195,9 +195,9 @@ class HostNetwork:
         self._unused: set[str] = set()  # of them, those that were never whole: nothing runs there
         self._is_open = False
         self._is_leaving = False
-        self._wish, self._done = Notifier(), Notifier()
-        self._granted = 0  # the last wish that a pass has looked at
-        self._urgent = 0  # the last wish for a new sandbox, or for a standalone container
+        self._requested, self._done = Notifier(), Notifier()
+        self._applied_generation = 0  # the last generation that a pass has looked at
+        self._urgent = 0  # the last generation for a new sandbox, or for a standalone container
         self._following = AppliedVersion()
         self._waiting = 0  # callers, for a pass
         self._views: Mapping[SandboxId, NameView] = {}
@@ -314,24 +314,24 @@ class HostNetwork:
     @property
     def wished(self) -> int:
         """Grows with each change of the assignment, and of what this host's containers need."""
-        return self._wish.rung
+        return self._requested.rung
 
     async def wait_wished(self, beyond: int) -> None:
-        await self._wish.wait_beyond(beyond)
+        await self._requested.wait_beyond(beyond)
 
     async def wait_assigned(self) -> None:
         """Return when this host has an assignment, or is in no cluster."""
         while self._in_cluster and not self.assignment.find(Kind.NODE, self.node, NodeView):
-            await self._wish.wait()
+            await self._requested.wait()
 
     async def wait_endpoint(self, id_: str, mac: str) -> EndpointView:
         """Return the endpoint with that *mac*, when this node has been told of it."""
         while True:
-            wish = self._wish.rung
+            generation = self._requested.rung
             found = self._needs.assignment.find(Kind.ENDPOINT, id_, EndpointView)
             if found is not None and found.mac == mac:
                 return found
-            await self._wish.wait_beyond(wish)
+            await self._requested.wait_beyond(generation)
 
     # Tasks.
 
@@ -370,13 +370,13 @@ class HostNetwork:
         """
         if with_tasks or not self._in_cluster:
             self._is_open = True
-            self._wish.ring()
+            self._requested.ring()
 
     def assign(self, assignment: Assignment) -> None:
         self._needs.assign(assignment)
         networks = assignment.all(Kind.NETWORK, NetworkView)
         self.mesh_servers.is_needed = any(n.ingress and n.subnet_ipv6 for n in networks)
-        self._wish.ring()
+        self._requested.ring()
 
     def renumber(self, assignment: Assignment) -> None:
         """*assignment* says the same as the last one, at a later index."""
@@ -393,7 +393,7 @@ class HostNetwork:
         """
         counts = self._needs.assignment.remembered or self.nat_tunnel.own_address
         if dead != self._needs.masked or (counts and alive != self._needs.alive):
-            self._wish.ring()
+            self._requested.ring()
         self._needs.alive, self._needs.masked = frozenset(alive), frozenset(dead)
 
     def serve(self, task: str, ready: bool) -> None:
@@ -401,7 +401,7 @@ class HostNetwork:
         if ready != (task in self._needs.serving):
             self._needs.serving ^= {task}
             if self._needs.assignment.remembered:
-                self._wish.ring()
+                self._requested.ring()
 
     async def announce(self, task: str) -> None:
         """The own *task* is about to start: have it find itself by its service's names at once.
@@ -411,7 +411,7 @@ class HostNetwork:
         if task not in self._needs.announced:
             self._needs.announced.add(task)
             if task in self._needs.sandboxes:
-                self._wish.ring()
+                self._requested.ring()
                 with trio.move_on_after(RESOLVER_TIMEOUT):
                     await self.wait_pass()
 
@@ -419,11 +419,11 @@ class HostNetwork:
         """The container that was announced has ended, or will not start."""
         if task in self._needs.announced:
             self._needs.announced.remove(task)
-            self._wish.ring()
+            self._requested.ring()
 
     def poke(self) -> None:
         """Look again: the host's own address may have changed, or its way to others."""
-        self._wish.ring()
+        self._requested.ring()
 
     async def attach(self, sandbox: str, namespace: int | None = None) -> str:
         """Make the network of the task *sandbox* and return its namespace file.
@@ -431,15 +431,15 @@ class HostNetwork:
         *namespace* is the descriptor of one that was made for it (Supervisor.new_network).
 
         Raises:
-            NetworkFailed: it could not be made; detach() forgets the wish.
+            NetworkFailed: it could not be made; detach() forgets the request.
         """
         with ExitStack() as stack:
             if namespace is not None:
                 stack.enter_context(self.given(sandbox, namespace))
             self._needs.sandboxes.add(sandbox)
             self._unused.add(sandbox)
-            self._wish.ring()
-            self._urgent = self._wish.rung
+            self._requested.ring()
+            self._urgent = self._requested.rung
             await self.wait_attached(sandbox)
             self._unused.discard(sandbox)
         return self.path_of(sandbox)
@@ -457,7 +457,7 @@ class HostNetwork:
         self._unused.discard(sandbox)
         if sandbox in self._needs.sandboxes:
             self._needs.sandboxes.discard(sandbox)
-            self._wish.ring()
+            self._requested.ring()
 
     # Standalone containers.
 
@@ -476,21 +476,21 @@ class HostNetwork:
             self._reserved.update(local.host_ports)
             self.surroundings.containers = local.host_ports
             self.surroundings.sandboxes = len(local.sandboxes)
-            self._wish.ring()
-            self._urgent = self._wish.rung
+            self._requested.ring()
+            self._urgent = self._requested.rung
 
     def set_configs(self, configs: Mapping[str, str]) -> None:
         """Take the documents of this host's configuration networks, by name (lans.py)."""
         if configs != self._needs.configs:
             self._needs.configs = configs
-            self._wish.ring()
+            self._requested.ring()
 
     async def wait_pass(self) -> None:
-        """Return when a pass has seen to what was wished last."""
-        await self._wait_granted(self._wish.rung)
+        """Return when a pass has seen to what was requested last."""
+        await self._wait_applied(self._requested.rung)
 
     async def wait_attached(self, sandbox: str) -> None:
-        """Return when *sandbox* is as was wished last. Raises NetworkFailed."""
+        """Return when *sandbox* is as was requested last. Raises NetworkFailed."""
         await self.wait_pass()
         if reason := self._needs.local.faults.get(sandbox) or self._needs.refused.get(sandbox):
             raise NetworkFailed(reason)
@@ -505,20 +505,20 @@ class HostNetwork:
     # The loop.
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep the kernel as wished, until cancelled, which leaves it as it is."""
+        """Keep the kernel as requested, until cancelled, which leaves it as it is."""
         await self._needs.load()
         await self.surroundings.load()
-        self._needs.restarted = self._has_remains()  # a tmpfs has them
+        self._needs.restarted = self._has_leftovers()  # a tmpfs has them
         task_status.started()
         await self.wait_open()
-        if self._is_idle and self._has_remains():
+        if self._is_idle and self._has_leftovers():
             await self._remove_all()
         while True:
             while self._is_idle:
                 self._is_leaving = False
-                wish = self._wish.rung
-                self._grant(wish)
-                await self._wish.wait_beyond(wish)
+                generation = self._requested.rung
+                self._mark_applied(generation)
+                await self._requested.wait_beyond(generation)
             async with trio.open_nursery() as nursery:
                 await nursery.start(self._reconciler.run)
                 await nursery.start(self._resolver.run)
@@ -536,24 +536,24 @@ class HostNetwork:
         """Until this host knows whether it is in a swarm, and what it has been told there."""
         # A flag and not an Event: join() may close it again while callers wait.
         while not self._is_open:
-            await self._wish.wait()
+            await self._requested.wait()
 
     @property
     def _is_idle(self) -> bool:
         return not (self._in_cluster or self.local.sandboxes or self.local.networks)
 
     async def _keep(self) -> None:
-        """One pass for each wish, until nothing on this host needs a network."""
+        """One pass for each request, until nothing on this host needs a network."""
         while not (self._is_idle and self._is_leaving):
             await self.wait_open()
-            wish = self._wish.rung
-            await self._pass(wish)
+            generation = self._requested.rung
+            await self._pass(generation)
             if self._reconciler.behind and not self._failures:
                 continue
             is_undone = self._failures or self._gathering.holds_back
             time_limit = LINGER if self._is_idle else RETRY if is_undone else float("inf")
             with trio.move_on_after(time_limit) as waiting:
-                await self._wish.wait_beyond(wish)
+                await self._requested.wait_beyond(generation)
             if waiting.cancelled_caught and self._is_idle:
                 return
 
@@ -572,10 +572,10 @@ class HostNetwork:
             rung = self.surroundings.changed.rung
             before, overlap = overlap, self.surroundings.overlap
             if self.surroundings.disputed != self._disputed or overlap != before:
-                self._wish.ring()
+                self._requested.ring()
             await self.surroundings.changed.wait_beyond(rung)
 
-    def _has_remains(self) -> bool:
+    def _has_leftovers(self) -> bool:
         folder = self._run_dir / NETNS_FOLDER
         return folder.is_dir() and any(folder.iterdir())
 
@@ -588,7 +588,7 @@ class HostNetwork:
             except (NotConverged, OSError) as exc:
                 logger.warning("network not removed reason=%s", exc)
 
-    async def _pass(self, wish: int) -> None:
+    async def _pass(self, generation: int) -> None:
         index = self.assignment.index
         with self._boundary.contained("NAT tunnel"):
             self.nat_tunnel.want(tuple(self.assignment.all(Kind.NODE, NodeView)), self._needs.alive)
@@ -608,9 +608,9 @@ class HostNetwork:
             try:
                 await self._reconciler.converge(
                     topology,
-                    gives_way=lambda: self._waiting > 0 or self._wish.rung > wish,
+                    gives_way=lambda: self._waiting > 0 or self._requested.rung > generation,
                     # A crowd would cut every step short, and the others would lag for long.
-                    is_awaited=lambda: self._urgent > wish and not self.turns.is_crowded,
+                    is_awaited=lambda: self._urgent > generation and not self.turns.is_crowded,
                 )
                 differing: dict[str, str] = {}
                 self._misconfigured = {}
@@ -633,7 +633,7 @@ class HostNetwork:
             reason = str(exc) if isinstance(exc, OSError | ValueError) else ""
             reason = reason or self._faults.reason_of(exc, "all")
             self._fail(dict.fromkeys(self._needs.all_sandboxes() or {"*"}, reason))
-        self._grant(wish)
+        self._mark_applied(generation)
 
     def _measure_paths(self, here: IPAddress) -> None:
         others = (node for node in self.assignment.all(Kind.NODE, NodeView) if node.id != self.node)
@@ -667,14 +667,14 @@ class HostNetwork:
             if any(attachment.network in encrypted for attachment in sandbox.attachments)
         }
 
-    def _grant(self, wish: int) -> None:
-        self._granted = wish
+    def _mark_applied(self, generation: int) -> None:
+        self._applied_generation = generation
         self._done.ring()
 
-    async def _wait_granted(self, wish: int) -> None:
+    async def _wait_applied(self, generation: int) -> None:
         self._waiting += 1
         try:
-            while self._granted < wish:
+            while self._applied_generation < generation:
                 await self._done.wait()
         finally:
             self._waiting -= 1

@@ -158,7 +158,7 @@ class Encryption:
             # socket keeps its namespace alive.
             notices = await self._subscribe()
             with notices or nullcontext():
-                await self._see_to_all()
+                await self._reconcile_all()
                 async with trio.open_nursery() as nursery:
                     if notices and not self.fault:  # a try that fails causes notices itself
                         nursery.start_soon(self._ring_when_told, notices)
@@ -184,22 +184,22 @@ class Encryption:
         await trio.sleep(SETTLE)
         self._bell.ring()
 
-    async def _see_to_all(self) -> None:
+    async def _reconcile_all(self) -> None:
         before = self.public_keys, self.fault, self.has_wireguard
         try:
             self.has_wireguard = self.has_wireguard or await trio.to_thread.run_sync(can_encrypt)
-            lack = await self._see_to_keys() if self._epoch else BEGINS  # 0: in no cluster
+            lack = await self._reconcile_keys() if self._epoch else BEGINS  # 0: in no cluster
             if self._wanted is None:
                 self._made, self.fault = None, BEGINS
             elif self._keys is None:
                 self.fault = lack
             else:
-                await self._see_to_device(self._wanted, self._keys)
+                await self._reconcile_device(self._wanted, self._keys)
         finally:  # after a fault as well: the next turn would not see that the keys are new
             if before != (self.public_keys, self.fault, self.has_wireguard):
                 self._changed()
 
-    async def _see_to_keys(self) -> str:
+    async def _reconcile_keys(self) -> str:
         """Take the step that is due; return why that cannot be done, "" if it is."""
         try:
             if self._keys is None:
@@ -223,7 +223,7 @@ class Encryption:
             logger.warning("tunnel keys replaced reason=%s", exc)
             return None
 
-    async def _see_to_device(self, wanted: Wanted, keys: TunnelKeys) -> None:
+    async def _reconcile_device(self, wanted: Wanted, keys: TunnelKeys) -> None:
         link = Naming().tunnel_link
         own = devices(keys, wanted.address, wanted.port, link)
         tunnel = Tunnel(

@@ -192,7 +192,7 @@ class NatTunnel:
         self._end = self._stored = self._tunnel = None
         self.is_stranded = False
         await trio.to_thread.run_sync(remove_all, self._file)
-        await self._see_to_device()
+        await self._reconcile_device()
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -218,7 +218,7 @@ class NatTunnel:
         while True:
             rung = self._bell.rung
             await self._store()
-            await self._see_to_device()
+            await self._reconcile_device()
             await self._greet()
             if self.is_stranded and self._has_wireguard():
                 self.is_stranded = False
@@ -247,7 +247,7 @@ class NatTunnel:
         except OSError as exc:
             logger.warning("key of the NAT tunnel not stored reason=%s", exc)
 
-    async def _see_to_device(self) -> None:
+    async def _reconcile_device(self) -> None:
         tunnel, link = self._tunnel, Naming().nat_tunnel_link
         if tunnel is None:
             tunnel = Tunnel(

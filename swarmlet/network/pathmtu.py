@@ -181,7 +181,7 @@ class PathMtus:
         self._interface_bytes = 0
         self._others: Mapping[IPAddress, int] = {}
         self._results: dict[IPAddress, _Result] = {}
-        self._wish = Notifier()
+        self._requested = Notifier()
         self._has_tried_all = False
 
     def want(self, interface_bytes: int, others: Mapping[IPAddress, int]) -> None:
@@ -191,7 +191,7 @@ class PathMtus:
         """
         if (interface_bytes, others) != (self._interface_bytes, self._others):
             self._interface_bytes, self._others = interface_bytes, others
-            self._wish.ring()
+            self._requested.ring()
 
     def narrowest(self, told_bytes: int) -> int:
         """The least MTU of this host's interface and its paths; 0 if none is known.
@@ -205,13 +205,15 @@ class PathMtus:
 
     async def run(self) -> None:
         while True:
-            wish, top, others = self._wish.rung, self._interface_bytes, self._others
+            generation, top, others = self._requested.rung, self._interface_bytes, self._others
             self._results = {a: result for a, result in self._results.items() if a in others}
             await for_each(others.items(), partial(self._keep, top), at_once=AT_ONCE)
             self._has_tried_all = top > 0
             self._changed()
             with trio.move_on_at(min((r.due for r in self._results.values()), default=math.inf)):
-                await wait_any([partial(self._wish.wait_beyond, wish), self._wait_doubted])
+                await wait_any(
+                    [partial(self._requested.wait_beyond, generation), self._wait_doubted]
+                )
 
     async def _wait_doubted(self) -> None:
         while True:

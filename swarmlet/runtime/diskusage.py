@@ -14,7 +14,7 @@ import trio
 
 from swarmlet.files.trees import usage_of
 from swarmlet.runtime.mounttable import mounts_around, read_mountinfo
-from swarmlet.util.waiting import Together
+from swarmlet.util.waiting import Batcher
 
 #: A tree with so many is a large one.
 LARGE_INODES = 500
@@ -35,7 +35,7 @@ def _own_usage(path: str, mounted: set[str], inodes_max: int | None) -> tuple[in
     return (0, 0) if real in mounted else usage_of(real, mounted, inodes_max)
 
 
-_small, _large = Together(partial(_measure, LARGE_INODES)), Together(partial(_measure, None))
+_small, _large = Batcher(partial(_measure, LARGE_INODES)), Batcher(partial(_measure, None))
 
 
 async def measure_trees(paths: Iterable[str | os.PathLike[str]]) -> list[int]:

@@ -123,7 +123,7 @@ class Launcher:
             if self.terminal < 0 and stat.S_ISCHR(self.kernel.stat(fd).st_mode):
                 continue  # the host's /dev/null or a terminal of the caller's is not the user's
             # So that the user may open /dev/stdout again; a file or socket given by an exec's
-            # caller may refuse, and then that is the caller's own wish.
+            # caller may refuse, and then that is the caller's own choice.
             try:
                 self.kernel.fchown(fd, self.uid, -1 if self.terminal >= 0 else self.gid)
             except OSError as failure:

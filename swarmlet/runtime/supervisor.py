@@ -65,7 +65,7 @@ from swarmlet.runtime.statistics import (
 from swarmlet.runtime.table import ContainerTable, ExecEnd, Record, Subscription
 from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
-from swarmlet.util.waiting import Together, run_long
+from swarmlet.util.waiting import Batcher, run_long
 lazy from swarmlet.runtime.external.maker import Other
 lazy from swarmlet.runtime.logs.follow import Choice
 lazy from swarmlet.runtime.logs.reader import LogEnd
@@ -162,7 +162,7 @@ class Supervisor:
         self._range_given = self.id_ranges.base + first * self.id_ranges.size
         self._own = Own(self.table)
         # `docker stats` asks for each container by itself, and gives each two seconds.
-        self._stats = Together(self._read_stats)
+        self._stats = Batcher(self._read_stats)
         self.programs = Programs(runtimes or {})
         #: the AppArmor profile of containers that name none; "" without AppArmor
         self.default_profile = ""
@@ -262,7 +262,7 @@ class Supervisor:
         except BaseException:
             with trio.move_on_after(CLEANUP_TIMEOUT, shield=True):
                 await self.table.forget(container_id)
-                await self.table.remove_remains(container_id)
+                await self.table.remove_leftovers(container_id)
             raise
         finally:
             record.lock.release()
@@ -483,7 +483,7 @@ class Supervisor:
                 await self._maker(record.state.spec).delete(self.table.place_of(container_id))
                 await self.table.forget(container_id, is_dead=record.state.exit is not None)
                 try:
-                    await self.table.remove_remains(container_id)
+                    await self.table.remove_leftovers(container_id)
                 except RuntimeFailure:
                     # Its volumes may be removed all the same: no command of it runs any more.
                     self.table.change(record, spec=changed(record.state.spec, mounts=()))

@@ -503,7 +503,7 @@ class ContainerTable:
                         container_id, steps, first=state if state.oom_kills else None
                     )
 
-    async def remove_remains(self, container_id: str) -> None:
+    async def remove_leftovers(self, container_id: str) -> None:
         """Remove everything but the zygote's memory of the container, and its entry."""
         await self.execute(container_id, self.removal_of(container_id))
         self.driver.put_below(container_id, "")
@@ -515,7 +515,7 @@ class ContainerTable:
     async def sweep(self, container_id: str) -> None:
         """Remove a container's leftovers. If the host refuses they stay, and the daemon goes on."""
         try:
-            await self.remove_remains(container_id)
+            await self.remove_leftovers(container_id)
         except RuntimeFailure as failure:
             logger.warning(
                 "leftovers of a container not removed id=%s reason=%s", container_id, failure

@@ -190,30 +190,30 @@ def run_program(work: Callable[..., Awaitable[None]], *arguments: object) -> Non
         raise leaf_of(group) from None
 
 
-class Together[K, V]:
-    """Does in one go what several ask for at the same time.
+class Batcher[K, V]:
+    """Does in one batch what several ask for at the same time.
 
-    A caller that comes while *work* is at it is in the next go, with all that came meanwhile.
+    A caller that comes while *work* runs is in the next batch, with all that came meanwhile.
     """
 
     def __init__(self, work: Callable[[set[K]], Awaitable[Mapping[K, V]]]) -> None:
         self._work = work
         self._lock = trio.Lock()
-        self._next = _Go[K, V]()
+        self._next = _Batch[K, V]()
 
     async def ask(self, keys: Iterable[K]) -> Mapping[K, V]:
-        """Return what *work* has found, for all keys of that go."""
+        """Return what *work* has found, for all keys of that batch."""
         mine = self._next
         mine.keys |= set(keys)
         async with self._lock:
             if mine.found is None:  # not done yet, or the task that began was cancelled
                 if self._next is mine:
-                    self._next = _Go()
+                    self._next = _Batch()
                 mine.found = await self._work(mine.keys)
         return mine.found
 
 
-class _Go[K, V]:
+class _Batch[K, V]:
     def __init__(self) -> None:
         self.keys: set[K] = set()
         self.found: Mapping[K, V] | None = None

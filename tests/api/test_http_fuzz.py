@@ -1,4 +1,4 @@
-"""Hostile bytes at the API's door: whatever comes, an HTTP error or a closed connection.
+"""Hostile bytes at the API: whatever comes, an HTTP error or a closed connection.
 
 10,000 requests, random and mutated, drawn from a seed that is printed, against the whole router
 on a real cluster state. Nothing may raise, hang, or be answered with 500.

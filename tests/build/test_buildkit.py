@@ -1,4 +1,4 @@
-"""BuildKit's door, as buildx uses it: a session in which the client serves, and calls beside it."""
+"""BuildKit's API, as buildx uses it: a session in which the client serves, and calls beside it."""
 
 from __future__ import annotations
 

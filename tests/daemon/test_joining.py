@@ -23,7 +23,7 @@ from swarmlet.transport.limits import TaskIndex
 from swarmlet.util.waiting import leaf_of
 from tests.identity.makers import Cluster
 from tests.transport.makers import manager_of, serving
-from tests.transport.test_enrolment import Registry, door
+from tests.transport.test_enrolment import Registry, enrolment_of
 
 FIRST, SECOND = ("first", 7947), ("second", 7947)
 ISSUED = Mock(Issued)
@@ -140,7 +140,7 @@ async def join_at(registry: Registry, folder: Path, own: tuple[str, int]) -> Non
         state_dir=folder, run_dir=folder, listen=format_address(own), advertise=own[0], name="pi"
     )
     try:
-        async with serving(manager_of(registry.cluster), door(registry)) as address:
+        async with serving(manager_of(registry.cluster), enrolment_of(registry)) as address:
             token = str(registry.issue_token(uses=1))
             request = JoinRequest(addresses=(format_address(address),), token=token)
             await joining.join_cluster(request, settings, Vault(folder / "identity"))

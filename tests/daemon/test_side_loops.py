@@ -84,7 +84,7 @@ async def test_loops_of_the_network(
     assert broken.call_count == 3
 
 
-async def test_a_detour_that_fails_keeps_no_sandbox_from_its_network(
+async def test_a_nat_tunnel_that_fails_keeps_no_sandbox_from_its_network(
     autojump_clock: MockClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with slow_host(tmp_path, monkeypatch) as host:
@@ -108,8 +108,8 @@ async def test_new_keys_are_told_though_the_tunnel_fails(broken: AsyncMock, tmp_
     encryption = Encryption(tmp_path, tmp_path, changed)
     encryption.want(Mock(), 1, ())
     new_keys = AsyncMock(side_effect=lambda: set_at(encryption, "_keys", Mock()))
-    set_at(encryption, "_see_to_keys", new_keys)
-    set_at(encryption, "_see_to_device", broken)
+    set_at(encryption, "_reconcile_keys", new_keys)
+    set_at(encryption, "_reconcile_device", broken)
     with pytest.raises(ValueError, match="odd content"):
         await encryption.run()
     assert changed.called

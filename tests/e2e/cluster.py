@@ -1,4 +1,4 @@
-"""A swarm in the lab: real daemons on hosts that can be cut and killed, and words for stories."""
+"""A swarm in the lab: real daemons on hosts that can be cut and killed, and helpers for tests."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ STOPS_SOON = ("--stop-grace-period", "1s")
 #: meanwhile depends on the speed of the machine.
 WAITS_FOR_NODE = ("--replace-after", "10m")
 
-#: Options of `init` for stories that are not about encryption, which costs each host a second of
+#: Options of `init` for scenarios that are not about encryption, which costs each host a second of
 #: the processor whenever a node comes or goes.
 CLEAR_TEXT = ("--encrypt-networks=false",)
 
@@ -172,19 +172,19 @@ async def swarm(
 ) -> AsyncIterator[Swarm]:
     """A cluster of fresh hosts, whose daemons are given *options*, once *prepare* has seen them.
 
-    *init* are the options of `swarmlet init`. The daemons' logs are printed when the story fails.
+    *init* are the options of `swarmlet init`. The daemons' logs are printed when the test fails.
     """
     async with Lab(managers + workers) as lab:
         for host in lab.hosts:
             prepare(host)
-        story = Swarm(lab)
+        formed = Swarm(lab)
         try:
-            await story.form(managers, options, init)
+            await formed.form(managers, options, init)
             if image:
-                await story.load_busybox()
-            yield story
+                await formed.load_busybox()
+            yield formed
         except BaseException:
-            print(story.logs())
+            print(formed.logs())
             raise
 
 

@@ -42,7 +42,7 @@ class Upkeep:
         self.word, self.replicas, self.network = "word0", 3, "net0"
         self.guests = set()  # hosts with a container that was run by hand on an overlay
         self.unlock_keys = []
-        self.story = []
+        self.scenario = []
         self.moves_tasks = False  # whether this round has a reason to
         self._round = 0
         self._asker = random.Random(seed)  # apart, since it is drawn from at each try
@@ -72,7 +72,7 @@ class Upkeep:
         return (await eventually(once, until=is_done, within=TIMEOUT, every=1)).stdout.strip()
 
     def note(self, text):
-        self.story.append(f"{time.strftime('%T')} {text}")
+        self.scenario.append(f"{time.strftime('%T')} {text}")
 
     async def update(self, service, *options):
         self.moves_tasks = True
@@ -86,7 +86,7 @@ class Upkeep:
     async def play(self, chores, faults):
         """Do the *chores* beside the *faults*, and wait until all is as was asked."""
         self._round += 1
-        self.story.clear()
+        self.scenario.clear()
 
         async def later(seconds, work):
             await trio.sleep(seconds)
@@ -115,7 +115,7 @@ class Upkeep:
         for host in self.hosts:
             _, found, rest = host.log.read_text(errors="replace").partition("Traceback")
             assert not found, f"{host.name}: {found}{rest[:5000]}"
-        assert not any("Traceback" in line for line in self.story)
+        assert not any("Traceback" in line for line in self.scenario)
         assert self.moves_tasks or self._lives() == before, "containers were ended without need"
 
     def _lives(self):
@@ -427,5 +427,5 @@ async def upkeep(hosts, *, seed):
         try:
             yield u
         except BaseException:
-            print("\n".join(u.story))
+            print("\n".join(u.scenario))
             raise

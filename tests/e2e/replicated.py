@@ -201,19 +201,19 @@ class Site(Swarm):
 async def site(*options: str) -> AsyncIterator[Site]:
     """*options* are for the service of the databases."""
     async with Lab(3) as lab:
-        story = Site(lab)
+        scenario = Site(lab)
         h1, h2, witness = lab.hosts
         try:
-            await a_few_at_once(story.start, lab.hosts)
+            await a_few_at_once(scenario.start, lab.hosts)
             await h1.run("swarmlet", "init", *CLEAR_TEXT)
-            join = "swarmlet", "join", h1.address, "--token", await story.token("manager")
+            join = "swarmlet", "join", h1.address, "--token", await scenario.token("manager")
             await h2.run(*join)
             await witness.run(*join, "--witness")
-            await load_busybox(story, h1, h2)
-            await story.run_databases(*options)
-            yield story
+            await load_busybox(scenario, h1, h2)
+            await scenario.run_databases(*options)
+            yield scenario
         except BaseException:
-            print(story.logs())
+            print(scenario.logs())
             with trio.move_on_after(10, shield=True), suppress(OSError, AssertionError):
                 print(await witness.run("swarmlet", "service", "ps", "--no-trunc", "db"))
             raise

@@ -84,7 +84,7 @@ async def test_nodes_behind_routers_take_part_in_everything() -> None:
         for task in left:
             await _wait_all_answer(h1, task, {task["ID"][:12] for task in left})
 
-        # The last one leaves: nothing of the detour stays.
+        # The last one leaves: nothing of the NAT tunnel stays.
         for host in (h3, h4):
             await host.run("swarmlet", "leave")
             assert "swl-detour" not in (await host.run("ip", "link")).stdout

@@ -55,13 +55,13 @@ async def test_a_docker_on_the_same_host_is_lived_with() -> None:
     async with Lab(2) as lab:
         s = Swarm(lab)
         try:
-            await story(s)
+            await scenario(s)
         except BaseException:
             print(s.logs())
             raise
 
 
-async def story(s: Swarm) -> None:
+async def scenario(s: Swarm) -> None:
     h1, h2 = s.hosts
     early, late = Docker(h1), Docker(h2)
     rootfs = busybox_rootfs(s.lab.folder / "theirs.tar")

@@ -31,7 +31,7 @@ async def test_a_worker_is_in_or_out() -> None:
             found = (await call(h2, "GET", "/info"))["Swarm"]
             return str(found["LocalNodeState"])
 
-        async def story() -> None:
+        async def scenario() -> None:
             done.clear()
             await call(h2, "POST", "/swarm/join", joining)
             done["joined"] = True
@@ -50,6 +50,6 @@ async def test_a_worker_is_in_or_out() -> None:
             if found == "active":
                 await wait_containers(h2, 2)
                 await call(h2, "POST", "/swarm/leave")
-            await story()
+            await scenario()
 
-        await for_each_change(h2, story, after)
+        await for_each_change(h2, scenario, after)

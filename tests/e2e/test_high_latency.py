@@ -17,15 +17,15 @@ ROUND_TRIP = 0.2
 
 
 async def test_a_far_manager_takes_part_in_everything() -> None:
-    async with swarm(workers=0) as story:
-        h1, h2 = story.first, await story.lab.add_host()
-        await story.lab.delay(h2, ROUND_TRIP)
+    async with swarm(workers=0) as scenario:
+        h1, h2 = scenario.first, await scenario.lab.add_host()
+        await scenario.lab.delay(h2, ROUND_TRIP)
         await h2.start_daemon()
         await h2.wait_ready()
-        await story.join(h2, "manager")
+        await scenario.join(h2, "manager")
         await h2.run("swarmlet", "network", "create", "shop")
         options = "--mode", "global", "--network", "shop", "--publish", "8080:80"
-        await story.create("web", *options, "--update-monitor", "1s", on=h2)
+        await scenario.create("web", *options, "--update-monitor", "1s", on=h2)
         checked = await eventually(lambda: h1.run("swarmlet", "net", "check"))
         assert checked.stderr.count("all work") == 2, checked
         if IS_LONG:
@@ -34,5 +34,5 @@ async def test_a_far_manager_takes_part_in_everything() -> None:
                 until=lambda said: "preset wan" in said.stdout,
                 within=180,
             )
-        for host in story.hosts:
+        for host in scenario.hosts:
             assert "member dead" not in host.log.read_text()

@@ -46,14 +46,16 @@ async def test_hosts_with_ipv6_alone_are_a_swarm() -> None:
             await host.start_daemon("--listen=0.0.0.0:7947", "--advertise=")
             await host.wait_ready()
         await lab.narrow(h2, 1400)
-        story = Swarm(lab)
+        scenario = Swarm(lab)
         assert "[fd77::1]:7947" in (await h1.run("swarmlet", "init")).stdout
-        await h2.run("swarmlet", "join", "--token", await story.token("worker"), "[fd77::1]:7947")
-        await story.load_busybox()
+        await h2.run(
+            "swarmlet", "join", "--token", await scenario.token("worker"), "[fd77::1]:7947"
+        )
+        await scenario.load_busybox()
         await h1.run("swarmlet", "network", "create", "--ipv6", "-o", "encrypted=false", "shop")
         options = ["--mode", "global", "--network", "shop", "--publish", "8080:80"]
         options += ["--publish", "[fd77::2]:8081:80"]
-        await story.create("web", *options, "--update-monitor", "1s")
+        await scenario.create("web", *options, "--update-monitor", "1s")
         for address in ("fd77::1", "fd77::2"):
             ask = partial(h1.run, "curl", "-sS", f"http://[{address}]:8080/", check=False)
             await eventually(ask, until=lambda said: said.code == 0)
@@ -63,14 +65,14 @@ async def test_hosts_with_ipv6_alone_are_a_swarm() -> None:
             assert (await ask(f"http://{address}:8081/")).code == REFUSED, address
 
         # What a task asks of another host is not for the port of that number on its own.
-        await story.load_busybox(h2)
+        await scenario.load_busybox(h2)
         for host in (h1, h2):
             run = ("run", "-d", "-p", "8082:80", "--hostname", host.name, "busybox", *SERVE_NAME)
             await host.run("swarmlet", *run)
         words = ("swarmlet", "exec", "web.h1", "wget", "-qO-", "http://[fd77::2]:8082/")
         said = await eventually(partial(h1.run, *words, check=False), until=lambda s: s.code == 0)
         assert said.stdout.strip() == "h2"
-        await story.wait_mtu("web", 1400 - 70)  # less VXLAN and the headers of IPv6
+        await scenario.wait_mtu("web", 1400 - 70)  # less VXLAN and the headers of IPv6
         checked = await eventually(partial(h1.run, "swarmlet", "net", "check"))
         assert checked.stderr.count("all work") == 2, checked
         await no_container_sends_vxlan(h1, h2)
@@ -131,17 +133,19 @@ async def test_nodes_keep_to_lasting_addresses_and_find_each_other_at_new_ones()
                 await host.wait_ready()
 
         async def addresses() -> list[str]:
-            rows = (await story.nodes()).values()
+            rows = (await scenario.nodes()).values()
             return sorted(one["Addr"] for row in rows if (one := row["Status"])["State"] == "ready")
 
         await start_in("fd77")
-        story = Swarm(lab)
+        scenario = Swarm(lab)
         assert "[fd77::1]:7947" in (await h1.run("swarmlet", "init")).stdout
-        await h2.run("swarmlet", "join", "--token", await story.token("worker"), "[fd77::1]:7947")
+        await h2.run(
+            "swarmlet", "join", "--token", await scenario.token("worker"), "[fd77::1]:7947"
+        )
         await eventually(addresses, until=lambda found: found == ["fd77::1", "fd77::2"])
 
         # The router has lost its line. That must not make the host send from an address of ours.
-        await story.load_busybox()
+        await scenario.load_busybox()
         await h1.run("swarmlet", "network", "create", "-d", "bridge", "--ipv6", SUBNET, "shop")
         await h1.run(
             "swarmlet", "run", "-d", "--name=web", "--network=shop", "busybox", *SERVE_NAME

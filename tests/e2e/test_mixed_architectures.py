@@ -35,7 +35,7 @@ main()
 async def s() -> AsyncIterator[Swarm]:
     """h1 has only its own part, h2 only that for RISC-V, which is its own. h3 is like h1."""
     async with Lab(3) as lab:
-        story, (h1, h2, h3) = Swarm(lab), lab.hosts
+        scenario, (h1, h2, h3) = Swarm(lab), lab.hosts
         await h1.start_daemon()
         await h2.start_daemon(command=["python", "-c", POSING, *h2.daemon_argv()[1:]])
         await h3.start_daemon()
@@ -47,13 +47,13 @@ async def s() -> AsyncIterator[Swarm]:
         both = "--platform", "linux,riscv64", "-o", f"type=oci,dest={lab.folder}/shop.tar"
         await h1.run("swarmlet", "build", "-t", NAME, *both, str(context))
         await h1.run("swarmlet", "system", "prune", "-af")
-        await load(story, h1, "linux")
-        await load(story, h2, "riscv64")
+        await load(scenario, h1, "linux")
+        await load(scenario, h2, "riscv64")
         await h1.run("swarmlet", "init")
-        await story.join(h2, "worker")
-        await story.join(h3, "worker")
-        await story.wait_nodes_ready()
-        yield story
+        await scenario.join(h2, "worker")
+        await scenario.join(h3, "worker")
+        await scenario.wait_nodes_ready()
+        yield scenario
 
 
 async def load(s: Swarm, host: Host, platform: str) -> None:

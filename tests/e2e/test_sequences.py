@@ -59,7 +59,7 @@ ip -6 address replace {address}/64 dev {link} nodad
 ANY_ADDRESS = ("--listen", "0.0.0.0:7947", "--advertise", "eth0")
 
 
-class Story:
+class Scenario:
     def __init__(self, s: Swarm, seed: int) -> None:
         self.swarm = s
         self.world = World(random.Random(seed), can_encrypt(), has_time=IS_LONG)
@@ -245,11 +245,11 @@ async def test_all_who_should_meet_do_and_nobody_else(seed: int) -> None:
         await a_few_at_once(load, s.hosts)
         of_client = GIVE_IPV6.format(link="br0", address=ipv6_of(f"h{CLIENT}"))
         await execute(*s.lab.network.enter(), "sh", "-ec", of_client)
-        story = Story(s, seed)
-        await story.play(story.world.opening())
+        scenario = Scenario(s, seed)
+        await scenario.play(scenario.world.opening())
         for _ in range(ROUNDS):
-            await story.play(story.world.round(STEPS))
-        await story.play(story.world.ending())
+            await scenario.play(scenario.world.round(STEPS))
+        await scenario.play(scenario.world.ending())
         for host in reversed(s.hosts):
             await host.run("docker", "swarm", "leave", "--force")
         for host in s.hosts:

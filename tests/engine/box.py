@@ -1,4 +1,4 @@
-"""One host of the lab with a daemon that is in no swarm, and words for stories about containers."""
+"""One host of the lab with a daemon that is in no swarm, and helpers for tests of containers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.images.busybox import busybox_rootfs
 from tests.lab import Completed, Host, Lab, LabError, eventually
 from tests.lab.waiting import TIMEOUT
 
-#: Stories that are told with both: what Docker's client does, ours does as well.
+#: Scenarios that are told with both: what Docker's client does, ours does as well.
 both_clients = pytest.mark.parametrize("client", ["docker", "swarmlet"])
 #: What a container needs bound to run a program of this machine.
 LIBRARIES = [folder for folder in ("/lib", "/lib64") if Path(folder).exists()]
@@ -30,7 +30,7 @@ class Box:
         return self.lab.hosts[0]
 
     async def docker(self, *words: str, check: bool = True, **more: Any) -> Completed:
-        """Docker's client, or in its place what the story is told with."""
+        """Docker's client, or in its place what the scenario is told with."""
         return await self.host.run(self.client, *words, check=check, **more)
 
     async def swarmlet(self, *words: str, check: bool = True, **more: Any) -> Completed:
@@ -108,17 +108,17 @@ class Box:
 
 @asynccontextmanager
 async def box(client: str = "docker", *, image: bool = True) -> AsyncIterator[Box]:
-    """A host alone, with busybox. What its daemon said is printed when the story fails."""
+    """A host alone, with busybox. What its daemon said is printed when the scenario fails."""
     async with Lab(1) as lab:
-        story = Box(lab, client)
+        scenario = Box(lab, client)
         try:
-            await story.host.start_daemon()
-            await story.host.wait_ready()
+            await scenario.host.start_daemon()
+            await scenario.host.wait_ready()
             if image:
-                await story.load_busybox()
-            yield story
+                await scenario.load_busybox()
+            yield scenario
         except BaseException:
-            print(story.host.last_words(80))
+            print(scenario.host.last_words(80))
             raise
 
 

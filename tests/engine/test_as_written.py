@@ -49,7 +49,7 @@ async def test_paths_may_climb_and_options_without_effect_are_taken() -> None:
         assert (await b.inspect("busybox"))["GraphDriver"]["Data"] == {"UpperDir": data["LowerDir"]}
 
 
-async def test_inspect_repeats_what_clients_compare_with_their_wish() -> None:
+async def test_inspect_repeats_what_clients_compare_with_their_request() -> None:
     host = {
         "SecurityOpt": ["label:disable", "no-new-privileges:true", "apparmor=docker-default"],
         "Tmpfs": {"/t/": "size=1m"},

@@ -54,7 +54,7 @@ async def test_a_container_run_by_hand_is_whole_or_gone() -> None:
         await b.docker("run", "-d", "--network", "shop", "busybox", "sleep", "100000")
         done: dict[str, Any] = {}
 
-        async def story() -> None:
+        async def scenario() -> None:
             done.clear()
             await call(host, "POST", "/containers/create?name=by-hand", RUN)
             done["created"] = True
@@ -97,7 +97,7 @@ async def test_a_container_run_by_hand_is_whole_or_gone() -> None:
             await eventually(lambda: b.ask(8080), until=lambda said: said == "here")
             await call(host, "DELETE", "/containers/by-hand?force=1&v=1")
 
-        await for_each_change(host, story, after)
+        await for_each_change(host, scenario, after)
         assert "born" in (host.state_dir / "volumes/data/_data/lives").read_text()
 
 
@@ -143,7 +143,7 @@ async def test_a_service_gets_its_task_and_loses_it() -> None:
             found = await call(host, "GET", "/services")
             return [name for one in found if (name := one["Spec"]["Name"]) != "neighbour"]
 
-        async def story() -> None:
+        async def scenario() -> None:
             done.clear()
             await call(host, "POST", "/services/create", SERVICE)
             done["created"] = True
@@ -168,7 +168,7 @@ async def test_a_service_gets_its_task_and_loses_it() -> None:
             await call(host, "DELETE", "/services/web")
             await wait_containers(host, 1)
 
-        await for_each_change(host, story, after)
+        await for_each_change(host, scenario, after)
 
 
 @pytest.mark.costly
@@ -184,7 +184,7 @@ async def test_a_swarm_of_one_begins_and_ends() -> None:
             assert not swarm["Error"], swarm
             return str(swarm["LocalNodeState"])
 
-        async def story() -> None:
+        async def scenario() -> None:
             done.clear()
             await call(host, "POST", "/swarm/init", {})
             done["begun"] = True
@@ -201,6 +201,6 @@ async def test_a_swarm_of_one_begins_and_ends() -> None:
                 assert found == "active", "a swarm that was answered for is lost"
             if found == "active":
                 await call(host, "POST", "/swarm/leave?force=1")
-            await story()
+            await scenario()
 
-        await for_each_change(host, story, after)
+        await for_each_change(host, scenario, after)

@@ -19,7 +19,7 @@ from swarmlet.engine import recordfiles
 from swarmlet.engine.container import Attacher, Container
 from swarmlet.engine.engine import Engine
 from swarmlet.engine.errors import Conflict, NoSuch
-from swarmlet.engine.lifecycle import Stage, Tie
+from swarmlet.engine.lifecycle import Dependency, Stage
 from swarmlet.engine.records import (
     Attachment,
     ContainerConfig,
@@ -380,7 +380,7 @@ async def test_a_start_waits_for_the_container_that_it_needs_while_that_is_to_st
     db.run.restart_at = float("inf")
     db.move(Stage.WAITING)
     web.move(Stage.WAITING)
-    assert engine.sandboxes.tie_of(web) is Tie.AWAITED
+    assert engine.sandboxes.dependency_of(web) is Dependency.AWAITED
     await wait_all_tasks_blocked()
     await (engine.stop(db) if end == "stop" else engine.remove(db, force=True))
     with trio.fail_after(30):
@@ -408,9 +408,9 @@ async def test_a_link_waits_for_the_owner_of_a_network_but_not_in_a_cycle(engine
     for container in (vpn, web):
         container.run.restart_at = float("inf")
         container.move(Stage.WAITING)
-    assert engine.sandboxes.tie_of(web) is Tie.AWAITED
+    assert engine.sandboxes.dependency_of(web) is Dependency.AWAITED
     vpn.record = vpn.record.changed(config=replace(vpn.record.config, links=("web:web",)))
-    assert engine.sandboxes.tie_of(web) is Tie.NONE
+    assert engine.sandboxes.dependency_of(web) is Dependency.NONE
 
 
 @pytest.mark.parametrize("attached", [False, True])

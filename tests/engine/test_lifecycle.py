@@ -13,13 +13,13 @@ from swarmlet.engine.lifecycle import (
     PAUSE_MIN,
     STEADY,
     Again,
+    Dependency,
     Follows,
     Operation,
     Remove,
     Rest,
     Stage,
     Streak,
-    Tie,
     after_boot,
     after_exit,
     ended_with,
@@ -161,19 +161,21 @@ def test_each_stage_leads_to_the_end_and_none_out_of_it() -> None:
     assert not FOLLOWING[Stage.GONE]
 
 
-@pytest.mark.parametrize("tie", Tie)
-def test_an_end_is_noted_before_anything_else_is_done(tie: Tie) -> None:
-    assert next_operation(Stage.RUNNING, runs=False, tie=tie) is Operation.SETTLE
-    assert next_operation(Stage.FOUND, runs=False, tie=tie) is Operation.SETTLE
+@pytest.mark.parametrize("dependency", Dependency)
+def test_an_end_is_noted_before_anything_else_is_done(dependency: Dependency) -> None:
+    assert next_operation(Stage.RUNNING, runs=False, dependency=dependency) is Operation.SETTLE
+    assert next_operation(Stage.FOUND, runs=False, dependency=dependency) is Operation.SETTLE
 
 
 def test_who_shares_a_namespace_follows_its_owner() -> None:
     assert next_operation(Stage.RUNNING, runs=True) is Operation.WATCH
-    assert next_operation(Stage.RUNNING, runs=True, tie=Tie.CUT) is Operation.REJOIN
+    assert next_operation(Stage.RUNNING, runs=True, dependency=Dependency.CUT) is Operation.REJOIN
     assert next_operation(Stage.WAITING, runs=False) is Operation.START
-    assert next_operation(Stage.WAITING, runs=False, tie=Tie.AWAITED) is Operation.WAIT
+    assert (
+        next_operation(Stage.WAITING, runs=False, dependency=Dependency.AWAITED) is Operation.WAIT
+    )
     assert next_operation(Stage.RESTING, runs=False) is Operation.WAIT
-    assert next_operation(Stage.RESTING, runs=False, tie=Tie.LOST) is Operation.START
+    assert next_operation(Stage.RESTING, runs=False, dependency=Dependency.LOST) is Operation.START
 
 
 def test_only_who_was_killed_by_anothers_end_comes_back_with_it() -> None:

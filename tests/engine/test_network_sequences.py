@@ -39,7 +39,7 @@ class Container:
     runs: bool = True
 
 
-class Story:
+class Scenario:
     """Each change returns False if it is not possible now."""
 
     def __init__(self, b, rng):
@@ -141,19 +141,19 @@ class Story:
 @pytest.mark.parametrize("seed", fresh("bridges of one host"))
 async def test_after_each_change_everybody_reaches_what_it_should(seed):
     async with box() as b:
-        story = Story(b, random.Random(seed))
+        scenario = Scenario(b, random.Random(seed))
         weights = {
-            story.make_network: 3,
-            story.remove_network: 1,
-            story.run: 3,
-            story.connect_or_disconnect: 4,
-            story.start_or_end: 3,
-            story.disturb: 1,
+            scenario.make_network: 3,
+            scenario.remove_network: 1,
+            scenario.run: 3,
+            scenario.connect_or_disconnect: 4,
+            scenario.start_or_end: 3,
+            scenario.disturb: 1,
         }
         for step in range(STEPS):
-            while not await story.rng.choices(list(weights), list(weights.values()))[0](step):
+            while not await scenario.rng.choices(list(weights), list(weights.values()))[0](step):
                 pass
-            await story.check()
+            await scenario.check()
         assert "network healed" not in b.host.log.read_text()
 
 

@@ -83,18 +83,18 @@ async def test_links_of_a_whole_system_do_not_take_the_name_servers_away() -> No
         hosts_run = Path(b.lab.folder) / "systemd"
         (hosts_run / "resolve").mkdir(parents=True)
         (hosts_run / "resolve/stub-resolv.conf").write_text("nameserver 127.0.0.53\n")
-        wished = "--dns", "192.0.2.53", "--add-host", "plc:192.0.2.9"
+        requested = "--dns", "192.0.2.53", "--add-host", "plc:192.0.2.9"
         look = "system", "cat", "/etc/resolv.conf", "/etc/hosts"
         for more in (
             ("-v", f"{hosts_run}:/run/systemd"),
             ("-v", "empty:/run:ro", "--read-only"),
             ("--userns", "private"),
         ):
-            said = await b.out("run", "--rm", *wished, *more, *look)
+            said = await b.out("run", "--rm", *requested, *more, *look)
             assert "nameserver 192.0.2.53" in said
             assert "plc" in said
 
-        await b.docker("run", "--name", "box", *wished, *look)
+        await b.docker("run", "--name", "box", *requested, *look)
         assert await b.out("diff", "box") == ""
         copy = Path(b.lab.folder) / "copy"
         await b.docker("cp", "box:/etc/resolv.conf", str(copy))

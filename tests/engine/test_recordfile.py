@@ -78,7 +78,7 @@ def test_a_container_that_removes_itself_has_a_record_that_may_be_lost(tmp_path:
     passing = RECORD.changed(config=replace(RECORD.config, auto_remove=True))
     recordfiles.keep(tmp_path, passing)
     assert recordfiles.find(tmp_path) == passing
-    (tmp_path / recordfiles.FLEETING).write_bytes(b"")  # what a power cut may leave of it
+    (tmp_path / recordfiles.EPHEMERAL).write_bytes(b"")  # what a power cut may leave of it
     assert recordfiles.find(tmp_path) is None, "the rest is to be removed"
     recordfiles.keep(tmp_path, RECORD)
     assert [path.name for path in tmp_path.iterdir()] == [recordfiles.KEPT]

@@ -14,12 +14,14 @@ pytestmark = pytest.mark.level5
 
 
 async def test_it_goes_on_after_sighup_and_logs_its_stacks_at_sigusr1():
-    async with box() as story:
-        host = story.host
+    async with box() as scenario:
+        host = scenario.host
         await host.stop_daemon()  # the tests may run under nohup
         await host.start_daemon(command=("env", "--default-signal=HUP", *host.daemon_argv()))
         await host.wait_ready()
-        await story.docker("run", "-d", "--name", "idle", "-e", "A=hush", "busybox", "sleep", "999")
+        await scenario.docker(
+            "run", "-d", "--name", "idle", "-e", "A=hush", "busybox", "sleep", "999"
+        )
         assert host.daemon is not None
 
         async def log_after(number):
@@ -32,7 +34,7 @@ async def test_it_goes_on_after_sighup_and_logs_its_stacks_at_sigusr1():
         )
         async with trio.open_nursery() as nursery:
             for _ in range(3):
-                nursery.start_soon(story.docker, "wait", "idle")
+                nursery.start_soon(scenario.docker, "wait", "idle")
             said = await eventually(
                 lambda: log_after(signal.SIGUSR1),
                 until=lambda log: any(
@@ -40,5 +42,5 @@ async def test_it_goes_on_after_sighup_and_logs_its_stacks_at_sigusr1():
                     for stack in log.split("tasks: ")
                 ),
             )
-            await story.docker("kill", "idle")
+            await scenario.docker("kill", "idle")
         assert "hush" not in said

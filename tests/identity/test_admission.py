@@ -104,7 +104,7 @@ def test_store_refuses(known: KnownNode | None, reason: Reason, advice: str) -> 
     with pytest.raises(Refused, match=advice) as refusal:
         ask(known=known)
     assert refusal.value.reason is reason
-    # An end that lies in the past opens no door that the store has shut.
+    # An end that lies in the past allows nothing that the store has revoked.
     with pytest.raises(Refused):
         ask(known=known, now=END + YEAR)
 

@@ -35,9 +35,9 @@ Not here: bandwidth, and a clock for each host.
 from tests.lab.door import Door
 from tests.lab.host import Answer, Completed, Host, Running
 from tests.lab.lab import Lab
+from tests.lab.leftovers import residue
 from tests.lab.network import LabError
 from tests.lab.ownership import leftovers, reap_dead_labs, remove
-from tests.lab.remains import residue
 from tests.lab.waiting import eventually
 
 __all__ = [

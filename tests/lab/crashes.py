@@ -1,4 +1,4 @@
-"""A story that is told to daemons which are killed on its way, before each change to their host."""
+"""A scenario whose daemons are killed on its way, before each change to their host."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 
 import trio
 
-from tests.lab import remains
+from tests.lab import leftovers
 from tests.lab.host import DEATH_SECONDS, Host
 from tests.lab.waiting import eventually
 from tests.seeds import some_of
@@ -63,7 +63,7 @@ async def dying(host: Host, change: int) -> AsyncIterator[Path]:
 
 async def picture(host: Host) -> set[str]:
     """What a container could leave: all but processes, whose pids differ, on host and disk."""
-    here = await remains.look(host) - host.baseline  # a mount of the machine's may go meanwhile
+    here = await leftovers.look(host) - host.baseline  # a mount of the machine's may go meanwhile
     # What a daemon had in hand when it was killed stays known until the host reboots.
     here -= {f"file {host.run_dir}/ends.json"}
     found = [entry for entry in here if not entry.startswith("process")]
@@ -97,17 +97,17 @@ async def picture_at_rest(host: Host) -> set[str]:
 
 
 async def for_each_change(
-    host: Host, story: Callable[[], Awaitable[None]], after: Callable[[], Awaitable[None]]
+    host: Host, scenario: Callable[[], Awaitable[None]], after: Callable[[], Awaitable[None]]
 ) -> None:
-    """Tell *story* to daemons that die on its way; *after* says what must hold then.
+    """Tell *scenario* to daemons that die on its way; *after* says what must hold then.
 
     One more container runs all the time, and must not notice.
     """
-    await story()  # also what is made once: the image is unpacked, the groups have a parent
+    await scenario()  # also what is made once: the image is unpacked, the groups have a parent
     [neighbour] = host.main_pids()
     before = await picture_at_rest(host)
     async with dying(host, -1) as changes:
-        await story()
+        await scenario()
         count = int(changes.read_text())
     assert count > 30, "the daemon changes more than that"
     await after()
@@ -115,7 +115,7 @@ async def for_each_change(
         print(f"killed before change {change} of {count}", flush=True)
         async with dying(host, change):
             with suppress(Died):
-                await story()
+                await scenario()
         await after()
 
         async def differences() -> list[str]:

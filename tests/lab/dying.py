@@ -94,14 +94,14 @@ def heed_changes(folder: Path, disk: str) -> None:
     sys.addaudithook(heed)
 
 
-def die_before_the_answer(wish: Path) -> None:
+def die_before_the_answer(request: Path) -> None:
     from swarmlet.manager.writer import Writer
 
     write = Writer.write
 
     def heed() -> None:
-        if wish.exists():
-            wish.unlink()  # the next leader has it as well
+        if request.exists():
+            request.unlink()  # the next leader has it as well
             os.kill(os.getpid(), signal.SIGKILL)
 
     async def write_and_die(self: Any, change: Any, **options: Any) -> Any:

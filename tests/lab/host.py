@@ -19,8 +19,8 @@ import trio
 
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 from tests.lab import kernel
+from tests.lab.leftovers import look
 from tests.lab.network import MARK, LabError, Network, address, execute, hold, let_go, read_line
-from tests.lab.remains import look
 from tests.lab.waiting import LOOK_EVERY, TIMEOUT, eventually
 
 FIRST = Path(__file__).with_name("first.py")

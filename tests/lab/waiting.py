@@ -45,7 +45,7 @@ async def eventually[T](
 
     An `AssertionError` or `OSError` of either (a `LabError` is an OSError) counts as "not yet".
     Raises `AssertionError` after *within* seconds, with the last thing that was seen: it is
-    usually the whole story. A look that hangs is cut off too.
+    usually the whole scenario. A look that hangs is cut off too.
     """
     last = "nothing: the first look did not end"
     began = trio.current_time()

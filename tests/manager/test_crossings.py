@@ -43,7 +43,7 @@ KINDS: list[dict[str, Any]] = [
 MODES: list[Replicated | Global] = [Replicated(1), Replicated(3), Global()]
 
 
-class Story:
+class Scenario:
     def __init__(self, seed: int) -> None:
         rng = self.rng = random.Random(seed)
         self.world = World(
@@ -114,19 +114,19 @@ class Story:
 
 @pytest.mark.parametrize("seed", fresh("crossings", 3000 if IS_LONG else 30))
 def test_no_place_has_tasks_to_spare_and_all_comes_to_rest(seed: int) -> None:
-    story = Story(seed)
-    world, web, config = story.world, story.web, story.config
-    for _ in range(story.rng.randint(2, 10)):
-        story.happen()
-        for _ in range(story.rng.choice([0, 1, 1, 2, 3, 6, 20])):
-            story.tick()
+    scenario = Scenario(seed)
+    world, web, config = scenario.world, scenario.web, scenario.config
+    for _ in range(scenario.rng.randint(2, 10)):
+        scenario.happen()
+        for _ in range(scenario.rng.choice([0, 1, 1, 2, 3, 6, 20])):
+            scenario.tick()
     for node in NODES:
         world.find_again(node)
         world.drain(node, Availability.ACTIVE)
     for _ in range(150):
-        story.tick()
+        scenario.tick()
     assert world.phase(web) not in UNDER_WAY
-    image, mode = story.spec.task.container.image, story.spec.mode
+    image, mode = scenario.spec.task.container.image, scenario.spec.mode
     if image == BROKEN or is_halted(world.state.services[web].update):
         return
     count = mode.replicas if isinstance(mode, Replicated) else len(NODES)

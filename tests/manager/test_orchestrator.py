@@ -1,4 +1,4 @@
-"""Orchestrator, updater, scheduler and reaper together, told as stories."""
+"""Orchestrator, updater, scheduler and reaper together, told as scenarios."""
 
 from __future__ import annotations
 

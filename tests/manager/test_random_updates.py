@@ -31,7 +31,7 @@ NODES = 3
 SEEDS = [*in_turns("updates", range(10), 2), *fresh("updates", 3)]
 
 
-class Story:
+class Scenario:
     """A service under a restless user, and how many of its tasks must serve."""
 
     def __init__(self, seed: int, mode: Replicated | Global) -> None:
@@ -113,18 +113,18 @@ def spread(world: World, service: ServiceId) -> list[int]:
 def test_no_order_of_updates_takes_more_out_of_service_than_was_allowed(
     seed: int, mode: Replicated | Global
 ) -> None:
-    story = Story(seed, mode)
-    world, web = story.world, story.web
+    scenario = Scenario(seed, mode)
+    world, web = scenario.world, scenario.web
     for number in range(1, 40):
-        story.act(number)
-        for _ in range(story.rng.randint(0, 15)):
+        scenario.act(number)
+        for _ in range(scenario.rng.randint(0, 15)):
             world.tick()
-            story.check()
+            scenario.check()
     world.tick(60)
-    world.update(web, story._changed(story.spec, "good:100"))
+    world.update(web, scenario._changed(scenario.spec, "good:100"))
     world.tick(400)
     assert world.phase(web) is UpdatePhase.COMPLETED
-    assert world.images(web) == ["good:100"] * story.tasks
+    assert world.images(web) == ["good:100"] * scenario.tasks
     assert max(spread(world, web)) - min(spread(world, web)) <= 1
     before = world.changes
     world.tick(400)
@@ -146,12 +146,12 @@ def compare_steps(world: World, monkeypatch) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_an_update_takes_the_same_steps_if_it_passes_over_no_place(seed: int, monkeypatch) -> None:
-    story = Story(seed, Replicated(8))
+    scenario = Scenario(seed, Replicated(8))
     for number in range(200):
         if number % 20 == 0:
-            story.act(number // 20)
-        compare_steps(story.world, monkeypatch)
-        story.world.tick()
+            scenario.act(number // 20)
+        compare_steps(scenario.world, monkeypatch)
+        scenario.world.tick()
 
 
 @pytest.mark.parametrize("parallelism", [1, 3])

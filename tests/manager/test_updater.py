@@ -1,4 +1,4 @@
-"""Updates of services, as stories: how fast, what when they fail, and the way back."""
+"""Updates of services, as scenarios: how fast, what when they fail, and the way back."""
 
 from __future__ import annotations
 

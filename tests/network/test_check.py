@@ -191,7 +191,7 @@ async def test_a_line_is_blamed_only_if_it_is_narrow(monkeypatch, line, advice):
     assert advice in fault.advice
 
 
-async def test_behind_a_router_the_detour_and_the_relay_are_named(monkeypatch):
+async def test_behind_a_router_the_nat_tunnel_and_the_relay_are_named(monkeypatch):
     a, b, c = (
         replace(node(id_, n), detour_address=f"240.0.0.{n}") for n, id_ in enumerate("abc", 1)
     )

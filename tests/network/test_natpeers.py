@@ -1,4 +1,4 @@
-"""The detour to nodes that can only dial out: whom each end knows, and who passes on for two."""
+"""The NAT tunnel to nodes that can only dial out: whom each end knows, and who relays."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_networks_send_to_where_the_answer_can_come_from() -> None:
     assert place_of(hidden, here) == place_of(hidden, behind) == hidden.address
 
 
-def test_a_session_by_the_detour_says_nothing_of_the_router(tmp_path, monkeypatch) -> None:
+def test_a_session_by_the_nat_tunnel_says_nothing_of_the_router(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(nattunnel, "is_own", lambda address: address != "198.51.100.9")
     end = nattunnel.NatTunnel(tmp_path, lambda: None, lambda: True)
     end.begin(NodeId("s1"))

@@ -14,7 +14,7 @@ from tests.lab import Lab
 pytestmark = [pytest.mark.level4, pytest.mark.skipif(not can_encrypt(), reason=MISSING)]
 
 #: Never looks of its own accord.
-STORY = """
+SCENARIO = """
 import math, pathlib, sys, trio
 sys.path.insert(0, sys.argv[2])
 from swarmlet.network import nattunnel
@@ -76,7 +76,9 @@ trio.run(main)
 async def test_what_another_program_takes_of_the_nat_tunnel_is_noticed() -> None:
     async with Lab(1) as lab:
         (host,) = lab.hosts
-        await host.run(sys.executable, "-c", STORY, str(lab.folder), str(Path(__file__).parents[2]))
+        await host.run(
+            sys.executable, "-c", SCENARIO, str(lab.folder), str(Path(__file__).parents[2])
+        )
         assert "static" in (await host.run("ip", "route", "show", "dev", "swl-detour")).stdout
 
 

@@ -113,7 +113,7 @@ async def test_the_narrowest_path_counts_while_it_is_there(
     assert paths.narrowest(1300) == 1500
 
 
-async def test_the_least_line_is_followed_through_the_detour(
+async def test_the_least_line_is_followed_through_the_nat_tunnel(
     autojump_clock: MockClock, measuring: Measuring
 ) -> None:
     paths, lines = measuring

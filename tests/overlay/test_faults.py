@@ -26,7 +26,7 @@ pytestmark = pytest.mark.level4
 NEIGHBOUR, VICTIM = Task("neighbour", 0, (SHOP,), 11), Task("victim", 0, (SHOP,), 12)
 LATER = Task("later", 0, (SHOP,), 13)
 FEW = 12
-#: Seconds after which a story is left as the fault has made it.
+#: Seconds after which a scenario is left as the fault has made it.
 STUCK_AFTER = 10.0
 
 
@@ -56,7 +56,7 @@ async def test_each_step_fails_once(host: tuple[Lab, Host]) -> None:
         finally:
             resolver.update(views(topology))
 
-    async def story() -> None:
+    async def scenario() -> None:
         await have(NEIGHBOUR, VICTIM)
         with trio.fail_after(TIMEOUT):
             await resolver.wait_serving([SandboxId(VICTIM.name)])
@@ -67,10 +67,10 @@ async def test_each_step_fails_once(host: tuple[Lab, Host]) -> None:
     async with reconciling(here), trio.open_nursery() as nursery:
         await have(NEIGHBOUR)
         await nursery.start(resolver.run)
-        await story()
+        await scenario()
         faults = Faults(of=VICTIM.name)
         with heeding(faults):
-            await story()
+            await scenario()
         steps = [step for step in faults.called if "Faults" not in step]
         assert len(steps) > 50, steps
         for number in some_of(len(steps), FEW):
@@ -80,14 +80,14 @@ async def test_each_step_fails_once(host: tuple[Lab, Host]) -> None:
             differing: frozenset[str] = frozenset()
             with heeding(faults), trio.move_on_after(STUCK_AFTER):
                 try:
-                    await story()
+                    await scenario()
                 except NotConverged as exc:
                     differing = exc.namespaces
                 except Exception as exc:
-                    print(f"    the story ends with {exc!r}")
+                    print(f"    the scenario ends with {exc!r}")
             assert NEIGHBOUR.name not in differing
             assert await knows_itself(here, NEIGHBOUR)
-            await story()
+            await scenario()
         nursery.cancel_scope.cancel()
 
 

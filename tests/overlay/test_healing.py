@@ -174,10 +174,10 @@ async def test_damage_during_a_change_is_found_as_soon(
         await rest(host)
         forget = host.reconciler._forget
 
-        async def meddle(topology: Topology, wish: Request) -> None:
+        async def meddle(topology: Topology, request: Request) -> None:
             monkeypatch.undo()
             run_in(host.namespace, *damage.split())
-            await forget(topology, wish)
+            await forget(topology, request)
 
         # The last step of a change: all that the kernel tells of might be our own doing.
         monkeypatch.setattr(host.reconciler, "_forget", meddle)

@@ -345,7 +345,7 @@ async def test_one_broken_sandbox_keeps_no_other_from_its_network(cluster: Lab) 
     await host.reconciler.converge(topology)
 
 
-async def test_many_wishes_at_once_are_one_change(cluster: Lab) -> None:
+async def test_many_requests_at_once_are_one_change(cluster: Lab) -> None:
     """The last topology is reached, and nobody waits for each of those before it."""
     host = cluster.hosts[0]
     before = host.reconciler.statistics().passes

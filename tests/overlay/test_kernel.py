@@ -144,7 +144,7 @@ async def test_a_look_tells_of_damage_but_not_of_a_change_of_topology(cluster: L
     host = cluster.hosts[0]
     run_in(place(cluster, DESK), "nft", "flush ruleset")
     assert {one.namespace for one in await host.reconciler.mend()} == {DESK.name}
-    host.reconciler._next_wish().topology = wanted(cluster, host, published_ports=())
+    host.reconciler._next_request().topology = wanted(cluster, host, published_ports=())
     assert not await host.reconciler.mend()
 
 

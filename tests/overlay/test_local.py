@@ -285,14 +285,14 @@ async def test_a_steady_sender_of_ipv6_follows_its_port_to_another_socket(tmp_pa
         async with reconciling(host):
             with sender:
                 for _ in range(2):
-                    with socket_6(host.namespace) as door:
-                        door.bind(("::", 0))
-                        door.settimeout(TIMEOUT)
-                        redirect = Redirect(protocol=UDP, port=8080, to=door.getsockname()[1])
+                    with socket_6(host.namespace) as receiver:
+                        receiver.bind(("::", 0))
+                        receiver.settimeout(TIMEOUT)
+                        redirect = Redirect(protocol=UDP, port=8080, to=receiver.getsockname()[1])
                         wanted = replace(at_home(lab, "a"), redirects=(redirect,))
                         await host.reconciler.converge(wanted)
                         sender.sendto(b"?", ("::1", 8080))
-                        assert door.recv(1) == b"?"
+                        assert receiver.recv(1) == b"?"
 
 
 @pytest.mark.level4

@@ -286,7 +286,7 @@ def test_a_reply_counts_only_if_it_is_to_our_number_and_question() -> None:
 
 
 @pytest.mark.parametrize("name", ["a b", "a..b", "x" * 64, "a." * 130 + "a", ""])
-def test_a_name_that_dns_cannot_carry_is_refused_at_the_door(name: str) -> None:
+def test_a_name_that_dns_cannot_carry_is_refused_at_once(name: str) -> None:
     with pytest.raises(ValueError, match="DNS"):
         Name(network=SHOP.id, name=name, addresses=())
 

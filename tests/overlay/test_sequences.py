@@ -231,9 +231,9 @@ async def test_all_who_should_meet_do_and_nobody_else(tmp_path: Path, seed: int)
                     await cluster.change()
                 await cluster.tell()
                 wanted, heard = await speak(cluster)
-                story = "\n".join([f"SWARMLET_SEED={run_seed()} seed {seed}", *cluster.did])
-                assert wanted - heard == set(), f"lost, after\n{story}"
-                assert heard - wanted == set(), f"heard by others, after\n{story}"
+                scenario = "\n".join([f"SWARMLET_SEED={run_seed()} seed {seed}", *cluster.did])
+                assert wanted - heard == set(), f"lost, after\n{scenario}"
+                assert heard - wanted == set(), f"heard by others, after\n{scenario}"
                 met += len(wanted)
             assert met > ROUNDS, "hardly two tasks had a network in common"
             nursery.cancel_scope.cancel()

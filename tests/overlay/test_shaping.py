@@ -69,8 +69,8 @@ async def send(lab: Lab, sender: str, taker: str) -> float:
 
         started = trio.current_time()  # before any byte can have gone
         nursery.start_soon(pour)
-        with trio.socket.from_stdlib_socket(listener) as door:
-            incoming, _ = await door.accept()
+        with trio.socket.from_stdlib_socket(listener) as receiver:
+            incoming, _ = await receiver.accept()
             with incoming:
                 while data := await incoming.recv(1 << 20):
                     taken += len(data)

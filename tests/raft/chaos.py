@@ -28,7 +28,7 @@ SEGMENT_BYTES: Final = 16 << 10
 SMALL_DISK_PATH: Final = Path("/mnt")
 #: So many entries between snapshots: some are taken and sent in every run.
 SNAPSHOT_ENTRIES: Final = 500
-#: Answers after a fault has begun, or ended, before the story goes on: work goes on meanwhile.
+#: Answers after a fault has begun, or ended, before the scenario goes on: work goes on meanwhile.
 ANSWERS: Final = 100
 #: Seconds until a cluster must answer again, or be whole again. Generous: machines are busy.
 TIMEOUT: Final = 120.0
@@ -228,7 +228,7 @@ class Chaos:
         await trio.to_thread.run_sync(fill, ballast)
         return any(status["disk_full"] for status in await self.statuses())
 
-    # A whole story.
+    # A whole scenario.
     async def play(self, faults: list[str]) -> None:
         """Make one fault after the other, mend it, and go on when clients are answered again."""
         for name in faults:

@@ -12,7 +12,7 @@ from tests.seeds import fresh
 
 pytestmark = pytest.mark.level5
 
-STORY = [
+SCENARIO = [
     "kill_leader",
     "isolate_leader",
     "full_disk",
@@ -26,4 +26,4 @@ STORY = [
 async def test_nothing_that_was_answered_is_lost() -> None:
     (seed,) = fresh("chaos")
     async with cluster(3, seed=seed) as chaos:
-        await chaos.play(STORY)
+        await chaos.play(SCENARIO)

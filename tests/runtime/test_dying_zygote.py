@@ -26,7 +26,7 @@ FEW = 10
 ECHO = "while read line; do echo $line; done"
 
 
-async def story(supervisor: Supervisor, lab: Lab, users: str, done: dict[str, Any]) -> None:
+async def scenario(supervisor: Supervisor, lab: Lab, users: str, done: dict[str, Any]) -> None:
     """A container comes, is entered and goes; *done* says how far it came."""
     spec = lab.spec(
         "sh",
@@ -74,9 +74,9 @@ async def test_what_was_answered_holds(
     monkeypatch.setattr(client, "_BOOTSTRAP", BOOTSTRAP)
     armed = lab.run_dir / "armed"
     async with lab.supervisor() as supervisor:
-        await story(supervisor, lab, users, {})
+        await scenario(supervisor, lab, users, {})
         armed.write_text("-1")
-        await story(supervisor, lab, users, {})
+        await scenario(supervisor, lab, users, {})
         armed.unlink()
         count = (lab.run_dir / "calls").stat().st_size
         assert count > 50, "it asks more than that"
@@ -86,7 +86,7 @@ async def test_what_was_answered_holds(
             zygote, done = supervisor.table.zygote_pid, dict[str, Any]()
             armed.write_text(str(call))
             with suppress(ZygoteLost):
-                await story(supervisor, lab, users, done)
+                await scenario(supervisor, lab, users, done)
             # The zygote may still be at the last request: who removes the file decides.
             with suppress(FileNotFoundError):
                 armed.unlink()

@@ -30,20 +30,20 @@ async def test_a_second_removal_that_has_waited_for_the_first(lab):
     async with lab.supervisor() as supervisor:
         await supervisor.create("c", spec, start=True)
         record, removals = supervisor.table.find("c"), []
-        remove_remains = supervisor.table.remove_remains
+        remove_leftovers = supervisor.table.remove_leftovers
 
         async def slower_the_second_time(container_id):
             await trio.sleep(len(removals))
             removals.append(container_id)
-            await remove_remains(container_id)
+            await remove_leftovers(container_id)
 
-        supervisor.table.remove_remains = slower_the_second_time
+        supervisor.table.remove_leftovers = slower_the_second_time
         async with trio.open_nursery() as nursery:
             nursery.start_soon(restart)
             await wait_for(record.lock.locked)
             await supervisor.remove("c", force=True)
         await assert_runs(supervisor, lab)
-        del supervisor.table.remove_remains
+        del supervisor.table.remove_leftovers
         await supervisor.remove("c", force=True)
 
 
@@ -90,11 +90,11 @@ async def test_a_later_try_to_remove_what_was_left(lab):
         for name in ("first", "c"):
             await supervisor.create(name, lab.spec("true"), start=True)
             await supervisor.wait(name)
-        table.remove_remains, table.sweep = refuse, held_up
+        table.remove_leftovers, table.sweep = refuse, held_up
         with pytest.raises(RuntimeFailure):
             await supervisor.remove("first")
         table.change(table.find("c"), status=Status.REMOVING)  # as if it had failed, too
-        del table.remove_remains
+        del table.remove_leftovers
         await reached.wait()
         await supervisor.remove("c")
         await supervisor.create("c", spec, start=True)

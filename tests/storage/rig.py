@@ -303,10 +303,10 @@ class Rig:
                     with suppress(OSError):
                         if node.socket and (data := node.socket.recv(1 << 16, socket.MSG_DONTWAIT)):
                             node.reported = unpack_untrusted(Status, data)
-                    wish, now = node.status.proposal, (self.record.epoch, self.record.revision)
-                    if wish and self.has_quorum and (wish.epoch, wish.revision) == now:
-                        generation = wish.generation or self.record.generation
-                        self.commit(in_sync=wish.in_sync, generation=generation)
+                    request, now = node.status.proposal, (self.record.epoch, self.record.revision)
+                    if request and self.has_quorum and (request.epoch, request.revision) == now:
+                        generation = request.generation or self.record.generation
+                        self.commit(in_sync=request.in_sync, generation=generation)
 
     def wait[T](self, look: Callable[[], T]) -> T:
         return until(look, lambda: (self.record, [node.reported for node in self.nodes]))

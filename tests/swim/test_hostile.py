@@ -1,4 +1,4 @@
-"""Hostile bytes at every door: nothing is raised, nothing changes."""
+"""Hostile bytes at every entry point: nothing is raised, nothing changes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from swarmlet.swim.sealing import PACKET_BYTES_MAX, Sealer
 from swarmlet.swim.streams import STREAM_ERRORS
 from tests.swim.group import Agent, eventually, group, keyring, memory_pair
 
-#: By the real socket, and straight to the door behind it, which is cheaper.
+#: By the real socket, and straight to the handler behind it, which is cheaper.
 PACKETS, PACKETS_BEHIND = 10_000, 90_000
 
 

@@ -1,4 +1,4 @@
-"""A slice of `scripts/gossip-scale` with fixed seeds: the stories hold, the tables are tables."""
+"""A slice of `scripts/gossip-scale` with fixed seeds: the scenarios hold, the tables are tables."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from scripts.gossip_scale import STORIES, cell, kept_in, plot, table
+from scripts.gossip_scale import SCENARIOS, cell, kept_in, plot, table
 from swarmlet.swim.config import LAN
 from swarmlet.swim.members import Member, Table
 from swarmlet.swim.messages import MemberId, State
@@ -91,7 +91,7 @@ def test_what_was_found_becomes_a_table_and_a_plot() -> None:
     results = {(0, 10): [found(10, 4.0), found(10, 6.0)], (0, 100): [found(100, 8.5)]}
     text = table(results)
     assert text.splitlines()[0] == "| | 10 | 100 |"
-    assert f"| {STORIES[0].title}: all know | 5 | 8.5 |" in text
+    assert f"| {SCENARIOS[0].title}: all know | 5 | 8.5 |" in text
     assert cell([], "all know") == ""
     drawing = plot(results)
     assert drawing.startswith("<svg ")

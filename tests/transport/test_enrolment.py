@@ -156,7 +156,7 @@ def registry(cluster: Cluster) -> Registry:
     return Registry(cluster)
 
 
-def door(registry: Registry) -> Mapping[Protocol, Framed]:
+def enrolment_of(registry: Registry) -> Mapping[Protocol, Framed]:
     async def serve(stream: FrameStream) -> None:
         await service.serve(stream)
 
@@ -180,7 +180,7 @@ async def joined(answer: Issued | JoinPending, key: KeyPair, cluster: Cluster) -
 async def test_host_becomes_a_node(registry: Registry, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     manager, key, token = manager_of(registry.cluster), KeyPair.generate(), registry.token()
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         answer = await enrol(address, token, key, FACTS)
         node = await joined(answer, key, registry.cluster)
         assert node.id == key.node_id
@@ -194,7 +194,7 @@ async def test_host_becomes_a_node(registry: Registry, caplog: pytest.LogCapture
 
 async def test_manager_token_makes_a_manager(registry: Registry) -> None:
     manager, key = manager_of(registry.cluster), KeyPair.generate()
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         answer = await enrol(address, registry.token(Role.MANAGER), key, FACTS)
         node = await joined(answer, key, registry.cluster)
     assert node.credentials.role is Role.MANAGER
@@ -203,7 +203,7 @@ async def test_manager_token_makes_a_manager(registry: Registry) -> None:
 async def test_join_that_is_asked_again_is_the_same_node(registry: Registry) -> None:
     """The answer was lost: no twin, and no second use of the token."""
     manager, key, token = manager_of(registry.cluster), KeyPair.generate(), registry.issue_token()
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         first = await enrol(address, token, key, FACTS)
         second = await enrol(address, token, key, FACTS)
         assert isinstance(first, Issued)
@@ -217,7 +217,7 @@ async def test_join_that_is_asked_again_is_the_same_node(registry: Registry) -> 
 async def test_node_that_waits_for_approval_asks_again(registry: Registry) -> None:
     manager, key, token = manager_of(registry.cluster), KeyPair.generate(), registry.token()
     registry.approved = False
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         answer = await enrol(address, token, key, FACTS)
         assert isinstance(answer, JoinPending)
         assert answer.retry_after == 2.0
@@ -264,7 +264,7 @@ async def test_manager_whose_root_was_just_retired_may_be_asked_again(registry, 
     new = CertificateAuthority.create(registry.cluster.id, now=0.0)
     bundle = replace(old, roots=(new.certificate,), retired=old.roots, version=3)
     monkeypatch.setattr(enrolment, "pinned_untrusted", lambda *_: bundle)
-    async with serving(manager_of(registry.cluster), door(registry)) as address:
+    async with serving(manager_of(registry.cluster), enrolment_of(registry)) as address:
         with pytest.raises(enrolment.BehindRotation, match="just been replaced"):
             await enrol(address, registry.token(), KeyPair.generate(), FACTS)
     assert not registry.joined
@@ -273,7 +273,7 @@ async def test_manager_whose_root_was_just_retired_may_be_asked_again(registry, 
 async def test_worker_cannot_pose_as_the_ca(registry: Registry) -> None:
     """A node of the cluster, but no manager: its key may have been stolen at the edge."""
     worker = worker_of(registry.cluster)
-    async with serving(worker, door(registry)) as address:
+    async with serving(worker, enrolment_of(registry)) as address:
         with pytest.raises(WrongPeer, match="give the address of a manager"):
             await enrol(address, registry.token(), KeyPair.generate(), FACTS)
     assert registry.joined == []
@@ -302,7 +302,7 @@ async def test_wrong_token_says_what_to_do(registry: Registry, rotated: bool, ad
         registry.generations["worker"] += 1
     else:
         token = standing_token(registry.root, bytes(32), Role.WORKER, 1)
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         with pytest.raises(EnrolmentRefused, match=advice) as refusal:
             await enrol(address, token, KeyPair.generate(), FACTS)
     assert refusal.value.fault is JoinFault.TOKEN
@@ -312,7 +312,7 @@ async def test_wrong_token_says_what_to_do(registry: Registry, rotated: bool, ad
 async def test_guessing_tokens_is_slow(registry: Registry) -> None:
     manager = manager_of(registry.cluster)
     wrong = standing_token(registry.root, bytes(32), Role.WORKER, 1)
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         for _ in range(int(FAILURES_BURST)):
             with pytest.raises(EnrolmentRefused) as refusal:
                 await enrol(address, wrong, KeyPair.generate(), FACTS)
@@ -326,7 +326,7 @@ async def test_manager_that_hands_on_is_not_taken_for_a_guesser(registry: Regist
     """It has counted the failures of its own callers; the next joiner comes through it too."""
     leader, follower = manager_of(registry.cluster), manager_of(registry.cluster)
     wrong = standing_token(registry.root, bytes(32), Role.WORKER, 1)
-    async with serving(leader, door(registry)) as address:
+    async with serving(leader, enrolment_of(registry)) as address:
         for _ in range(int(FAILURES_BURST) + 3):
             stream = await follower.transport.connect(address, Protocol.CA)
             async with stream:
@@ -348,7 +348,7 @@ async def test_answer_of_the_leader_counts_as_a_failure_where_it_was_asked(
             return JoinRefused(fault=JoinFault.TOKEN, text="the leader says no")
 
     manager, key = manager_of(registry.cluster), KeyPair.generate()
-    async with serving(manager, door(Follower(registry.cluster))) as address:
+    async with serving(manager, enrolment_of(Follower(registry.cluster))) as address:
         for _ in range(int(FAILURES_BURST)):
             with pytest.raises(EnrolmentRefused, match="the leader says no"):
                 await enrol(address, registry.token(), key, FACTS)
@@ -359,7 +359,7 @@ async def test_answer_of_the_leader_counts_as_a_failure_where_it_was_asked(
 async def test_no_leader_says_try_again(registry: Registry) -> None:
     manager = manager_of(registry.cluster)
     registry.leads = False
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         with pytest.raises(EnrolmentRefused, match="there is no leader") as refusal:
             await enrol(address, registry.token(), KeyPair.generate(), FACTS)
     assert refusal.value.fault is JoinFault.UNAVAILABLE
@@ -378,7 +378,7 @@ async def test_no_leader_says_try_again(registry: Registry) -> None:
 )
 async def test_facts_are_bounded(registry: Registry, facts: JoinFacts) -> None:
     manager = manager_of(registry.cluster)
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         with pytest.raises(EnrolmentRefused, match="--name") as refusal:
             await enrol(address, registry.token(), KeyPair.generate(), facts)
     assert refusal.value.fault is JoinFault.REQUEST
@@ -390,7 +390,7 @@ async def test_request_of_another_key_is_refused(registry: Registry) -> None:
     manager = manager_of(registry.cluster)
     mine, theirs = KeyPair.generate(), KeyPair.generate()
     forged = mine.request().replace(mine.public_key, theirs.public_key)
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         stream = await stranger_at(registry, address)
         async with stream:
             await stream.send(JoinRequest(token=str(registry.token()), csr=forged, facts=FACTS))
@@ -402,7 +402,7 @@ async def test_request_of_another_key_is_refused(registry: Registry) -> None:
 
 async def test_stranger_cannot_renew(registry: Registry) -> None:
     manager = manager_of(registry.cluster)
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         stream = await stranger_at(registry, address)
         async with stream:
             with pytest.raises(EnrolmentRefused, match="join with a token first") as refusal:
@@ -418,7 +418,7 @@ async def test_one_node_does_not_renew_without_end(registry: Registry) -> None:
         async with await node.transport.connect(address, Protocol.CA) as stream:
             await renew(stream, node.credentials.key)
 
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         for _ in range(int(RENEWALS_BURST)):
             await renew_one(worker)
         with pytest.raises(EnrolmentRefused, match="set its clock") as refusal:
@@ -434,7 +434,7 @@ async def test_certificates_are_issued_at_a_bounded_rate(
     monkeypatch.setattr(enrolment, "ISSUES_RATE", 0.0)  # a busy machine may ask for no more
     manager, key = manager_of(registry.cluster), KeyPair.generate()
     request = JoinRequest(token=str(registry.token()), csr=key.request(), facts=FACTS)
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         for _ in range(50):
             stream = await stranger_at(registry, address)
             async with stream:
@@ -449,7 +449,7 @@ async def test_certificates_are_issued_at_a_bounded_rate(
 
 async def test_one_connection_asks_a_few_questions_only(registry: Registry) -> None:
     manager = manager_of(registry.cluster)
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         stream = await stranger_at(registry, address)
         async with stream:
             for _ in range(QUESTIONS_MAX):
@@ -486,7 +486,7 @@ async def test_certificate_that_is_of_no_use_is_not_kept(registry: Registry) -> 
             return Issued(node=node, chain=(der,), bundle=self.cluster.trust)
 
     manager = manager_of(registry.cluster)
-    async with serving(manager, door(Damaged(registry.cluster))) as address:
+    async with serving(manager, enrolment_of(Damaged(registry.cluster))) as address:
         with pytest.raises(WrongPeer, match="no root of the cluster signed it"):
             await enrol(address, registry.token(), key, FACTS)
 
@@ -494,7 +494,7 @@ async def test_certificate_that_is_of_no_use_is_not_kept(registry: Registry) -> 
 async def test_node_that_was_off_for_two_years_renews_and_is_back(registry: Registry) -> None:
     manager, worker = manager_of(registry.cluster), worker_of(registry.cluster)
     manager.clock = NOW + YEAR
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         with pytest.raises(PeerRefused, match="renews by itself"):
             await worker.transport.connect(address, Protocol.SESSION)
         stream = await worker.transport.connect(address, Protocol.CA)
@@ -514,7 +514,7 @@ async def test_a_node_is_told_that_it_was_removed_by_a_leader_only(registry: Reg
         trust = registry.cluster.trust
         return await ask_removed(address, worker.id, trust, check=lambda certificate: None)
 
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         assert await ask() is None
         del registry.cluster.nodes[worker.id]
         assert await ask() == Removed(epoch=7, index=9)

@@ -33,7 +33,7 @@ from swarmlet.transport.renewal import (
 )
 from tests.identity.makers import DAY, NOW, YEAR, Cluster
 from tests.transport.makers import Node, eventually, manager_of, serving
-from tests.transport.test_enrolment import Registry, door
+from tests.transport.test_enrolment import Registry, enrolment_of
 
 
 class Machine:
@@ -107,7 +107,7 @@ async def test_node_renews_with_a_new_key(
 ) -> None:
     caplog.set_level(logging.INFO)
     manager, first = manager_of(registry.cluster), machine.current
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         machine.managers = [ManagerAddress(address, manager.id)]
         assert await machine.renewer.renew_once()
     assert machine.current.node == first.node
@@ -125,7 +125,7 @@ async def test_roots_that_changed_meanwhile_are_kept(registry: Registry, machine
     trust = registry.cluster.trust
     newer = replace(trust, version=trust.version + 1)
     machine.node.credentials = machine.current.with_trust(newer)
-    async with serving(manager_of(registry.cluster), door(registry)) as address:
+    async with serving(manager_of(registry.cluster), enrolment_of(registry)) as address:
         machine.managers = [ManagerAddress(address)]
         assert await machine.renewer.renew_once()
     assert len(machine.adopted) == 1
@@ -148,7 +148,7 @@ async def test_promoted_node_hurries_to_its_new_certificate(
         renewed.set()
 
     machine.renewer._adopt = note
-    async with serving(manager, door(registry)) as address, trio.open_nursery() as nursery:
+    async with serving(manager, enrolment_of(registry)) as address, trio.open_nursery() as nursery:
         machine.managers = [ManagerAddress(address)]
         await nursery.start(machine.renewer.run)
         machine.renewer.hurry()
@@ -164,7 +164,7 @@ async def test_node_whose_clock_is_behind_renews_when_it_hears_that_it_must(
     manager = manager_of(registry.cluster)
     manager.clock = NOW + YEAR
     machine.node.transport.on_ended = machine.renewer.hear_ended
-    async with serving(manager, door(registry)) as address, trio.open_nursery() as nursery:
+    async with serving(manager, enrolment_of(registry)) as address, trio.open_nursery() as nursery:
         machine.managers = [ManagerAddress(address)]
         await nursery.start(machine.renewer.run)
         with pytest.raises(PeerRefused, match="has ended"):
@@ -180,7 +180,7 @@ async def test_node_that_was_off_past_its_end_renews_at_start(
 ) -> None:
     manager = manager_of(registry.cluster)
     manager.clock = machine.wall = NOW + YEAR
-    async with serving(manager, door(registry)) as address, trio.open_nursery() as nursery:
+    async with serving(manager, enrolment_of(registry)) as address, trio.open_nursery() as nursery:
         machine.managers = [ManagerAddress(address)]
         await nursery.start(machine.renewer.run)
         with trio.fail_after(60):
@@ -266,7 +266,7 @@ async def test_renewal_goes_on_where_a_crash_left_it(
     name: str,
 ) -> None:
     manager, first = manager_of(registry.cluster), machine.current
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         machine.managers = [ManagerAddress(address)]
         with crash_at(monkeypatch, owner, name):
             await machine.renewer.renew_once()
@@ -296,7 +296,7 @@ async def test_certificate_that_a_manager_does_not_know_yet_is_not_used(
         return issued
 
     registry.renew = forgetful
-    async with serving(manager, door(registry)) as address:
+    async with serving(manager, enrolment_of(registry)) as address:
         machine.managers = [ManagerAddress(address)]
         assert not await machine.renewer.renew_once()
         assert machine.current is first
@@ -316,8 +316,8 @@ async def test_other_managers_are_asked_when_one_cannot(
 
     first, second = manager_of(registry.cluster), manager_of(registry.cluster)
     async with (
-        serving(first, door(Leaderless(registry.cluster))) as behind,
-        serving(second, door(registry)) as leader,
+        serving(first, enrolment_of(Leaderless(registry.cluster))) as behind,
+        serving(second, enrolment_of(registry)) as leader,
     ):
         machine.managers = [
             ManagerAddress(("127.0.0.1", 1)),
@@ -339,7 +339,7 @@ async def test_refusal_for_good_is_not_asked_around(
             raise EnrolmentRefused(JoinFault.RIGHTS, "join it again")
 
     manager = manager_of(registry.cluster)
-    async with serving(manager, door(Strict(registry.cluster))) as address:
+    async with serving(manager, enrolment_of(Strict(registry.cluster))) as address:
         machine.managers = [ManagerAddress(address), ManagerAddress(address)]
         assert not await machine.renewer.renew_once()
     assert len(asked) == 1
@@ -387,7 +387,7 @@ async def test_roots_that_the_join_left_out_are_kept(registry: Registry, machine
     whole = replace(registry.cluster.trust, retired=Cluster().trust.roots)
     registry.cluster.trust = whole
     machine.node.credentials = machine.current.with_trust(whole)
-    async with serving(manager_of(registry.cluster), door(registry)) as address:
+    async with serving(manager_of(registry.cluster), enrolment_of(registry)) as address:
         machine.managers = [ManagerAddress(address)]
         assert await machine.renewer.renew_once()
     assert machine.current.trust == whole
@@ -398,7 +398,7 @@ async def test_a_certificate_from_before_a_promotion_is_followed_by_another(
 ) -> None:
     nodes, own = registry.cluster.nodes, machine.current.node
     manager = manager_of(registry.cluster)
-    async with serving(manager, door(registry)) as address, trio.open_nursery() as nursery:
+    async with serving(manager, enrolment_of(registry)) as address, trio.open_nursery() as nursery:
         machine.managers = [ManagerAddress(address)]
         with crash_at(monkeypatch, Vault, "promote_pending"):
             await machine.renewer.renew_once()
@@ -418,8 +418,8 @@ async def test_a_leader_that_came_while_the_node_was_off_is_found(
 ) -> None:
     cluster, follower = registry.cluster, Registry(registry.cluster)
     async with (
-        serving(manager_of(cluster), door(registry)) as leader,
-        serving(manager_of(cluster), door(follower)) as known,
+        serving(manager_of(cluster), enrolment_of(registry)) as leader,
+        serving(manager_of(cluster), enrolment_of(follower)) as known,
     ):
         refusal = EnrolmentUnavailable("does not lead", managers=(known, leader))
         follower.renew = AsyncMock(side_effect=refusal)

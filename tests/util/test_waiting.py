@@ -12,8 +12,8 @@ from swarmlet.util.waiting import (
     LONG_AT_ONCE,
     LONG_TIMEOUT,
     TCP_NOTSENT_LOWAT,
+    Batcher,
     FairSemaphore,
-    Together,
     Turns,
     for_each,
     run_long,
@@ -32,7 +32,7 @@ async def test_who_comes_while_work_is_done_shares_the_next_go() -> None:
         await may_end.acquire()
         return {number: 2 * number for number in numbers}
 
-    together = Together(double)
+    together = Batcher(double)
     answers: dict[int, int] = {}
     scopes = {number: trio.CancelScope() for number in range(5)}
 

@@ -386,7 +386,7 @@ def attach(
         for a in other.config.attachments:
             theirs = (a.address, a.address_ipv6, a.mac)
             taken.setdefault(a.network, set()).update(filter(None, theirs))
-            promised.setdefault(a.network, set()).update(_wishes_of(a))
+            promised.setdefault(a.network, set()).update(_requested_addresses(a))
     interfaces = _name_interfaces(record, networks)
     for a, interface in zip(record.config.attachments, interfaces, strict=True):
         if a.swarm:
@@ -409,7 +409,7 @@ def attach(
         if network.id != a.network:  # the new one may have another subnet
             for asked in filter(None, (a.asked_address, a.asked_ipv6)):
                 check_address(network, asked)
-        others_asked = promised.get(network.id, set()) - {*_wishes_of(a), ""}
+        others_asked = promised.get(network.id, set()) - {*_requested_addresses(a), ""}
         used = taken.get(network.id, set()) | others_asked
         asked = a.asked_address if network.has_ipv4 else a.asked_ipv6
         address = a.address or _first_address(network, 4 if network.has_ipv4 else 6, used, asked)
@@ -460,7 +460,7 @@ def _check_on_swarm(
                 )
 
 
-def _wishes_of(attachment: Attachment) -> tuple[str, ...]:
+def _requested_addresses(attachment: Attachment) -> tuple[str, ...]:
     return attachment.asked_address, attachment.asked_ipv6, attachment.asked_mac
 
 

@@ -73,7 +73,7 @@ def uses_of(record: ContainerRecord) -> Iterator[Use]:
         yield Use(port.protocol, port.address, port.port, f"container {record.name}")
 
 
-def wishes_of(record: ContainerRecord) -> Iterator[Use]:
+def requested_ports(record: ContainerRecord) -> Iterator[Use]:
     """The ports without which it cannot start."""
     for request in record.config.ports:
         if len(_choices(request)) == 1:
@@ -106,24 +106,24 @@ def publish(
     binding: str = "",
     routed: Sequence[int] = (),
     *,
-    wished: Sequence[Use] = (),
+    requested: Sequence[Use] = (),
     reserved: Container[int] = (),
 ) -> tuple[PublishedPort, ...]:
     """Return the ports of the host that lead to *record*: those that were asked for.
 
     *uses* are what else answers on this host, *binding* the address of ports that name none. In
     the versions of IP that are *routed* the container needs none. The ports that others have
-    *wished* for, which are about to start, are left to them if there is a choice. One that is
+    *requested*, which are about to start, are left to them if there is a choice. One that is
     *reserved* is taken only if it is asked for.
 
     Raises:
         Taken: a port is in use, or what *check_address* raises for an address of no interface here.
     """
-    if wished:
+    if requested:
         uses = list(uses)
         with suppress(Taken):
             return publish(
-                record, (*uses, *wished), check_address, binding, routed, reserved=reserved
+                record, (*uses, *requested), check_address, binding, routed, reserved=reserved
             )
     requests = _requests(record)
     if binding:

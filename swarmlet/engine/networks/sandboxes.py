@@ -19,7 +19,7 @@ from swarmlet.engine import recordfiles
 from swarmlet.engine.container import Container
 from swarmlet.engine.errors import Invalid, NoSuch, Taken
 from swarmlet.engine.executor import Executor
-from swarmlet.engine.lifecycle import Stage, Tie, ended_with
+from swarmlet.engine.lifecycle import Dependency, Stage, ended_with
 from swarmlet.engine.networks import addressing as nets
 from swarmlet.engine.networks import ports
 from swarmlet.engine.networks.links import links_of
@@ -122,7 +122,7 @@ class Sandboxes:
         self._dropped.add(container.id)
         try:
             self.show()
-            await self._host.wait_attached(container.id)  # until it is as wished: gone
+            await self._host.wait_attached(container.id)  # until it is as requested: gone
         finally:
             self._dropped.remove(container.id)
 
@@ -185,12 +185,12 @@ class Sandboxes:
         uses += (Use(protocol, "", port, user) for protocol, port, user in of_swarm)
         uses += uses_of_programs(self._host.surroundings.programs_now())
         coming = [one.record for one in self._table.values() if one.stage in COMING]
-        wished = [
-            use for other in coming if other.id != record.id for use in ports.wishes_of(other)
+        requested = [
+            use for other in coming if other.id != record.id for use in ports.requested_ports(other)
         ]
         reserved = SavedSettings(self._supervisor.run_dir).reserved_by_others()
         found = ports.publish(
-            record, uses, self._check_address, *terms, wished=wished, reserved=reserved
+            record, uses, self._check_address, *terms, requested=requested, reserved=reserved
         )
         record = record.changed(ports=found)
         try:
@@ -236,7 +236,7 @@ class Sandboxes:
         containers = [c for c in self._table.values() if c.is_up and c.id not in self._dropped]
         up = [container.record for container in containers]
         managed = {owner.id for owner in map(self._managed_by, containers) if owner is not None}
-        passing = frozenset(record.id for record in up if recordfiles.is_fleeting(record))
+        passing = frozenset(record.id for record in up if recordfiles.is_ephemeral(record))
         tasks = [record for record in self._tasks() if record.config.attachments]
         topology = nets.topology_of([*up, *tasks], self._networks.table, self._memo, managed)
         topology = replace(topology, renewed=frozenset(self._dropped))
@@ -252,23 +252,23 @@ class Sandboxes:
 
     # Namespaces that are shared.
 
-    def tie_of(self, container: Container) -> Tie:
+    def dependency_of(self, container: Container) -> Dependency:
         """How the container stands to those whose namespaces it shares, or that it links to."""
         if container.stage is Stage.WAITING and self._awaits_link(container):
-            return Tie.AWAITED
-        found = Tie.NONE
+            return Dependency.AWAITED
+        found = Dependency.NONE
         for kind, id_ in container.record.config.partners.items():
             other = self._table.get(id_)
             if other is None:
                 continue
             if other.stage in COMING:
-                return Tie.AWAITED
+                return Dependency.AWAITED
             if not other.runs:
                 continue
             if container.runs and _is_cut(container, other, kind):
-                found = Tie.CUT
+                found = Dependency.CUT
             elif container.stage is Stage.RESTING and self._ended_with(container, other):
-                found = Tie.LOST
+                found = Dependency.LOST
         return found
 
     def _ended_with(self, container: Container, other: Container) -> bool:

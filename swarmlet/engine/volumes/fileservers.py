@@ -26,7 +26,7 @@ from swarmlet.runtime.spec import ContainerSpec
 from swarmlet.runtime.subpath import LINKS_MAX
 from swarmlet.runtime.values import changed
 from swarmlet.util.unusable import UnusableTemplate
-from swarmlet.util.waiting import Together, run_until
+from swarmlet.util.waiting import Batcher, run_until
 
 logger = logging.getLogger(__name__)
 
@@ -95,7 +95,7 @@ async def _read_mounts(_: object) -> dict[None, _Reading]:
 
 
 #: Containers that start together share a look: the kernel's table grows with their number.
-_mounts = Together[None, _Reading](_read_mounts)
+_mounts = Batcher[None, _Reading](_read_mounts)
 
 
 async def shared_mountinfo() -> str:

@@ -22,7 +22,7 @@ import trio
 from swarmlet.engine.volumes.options import FileSystem
 from swarmlet.runtime.mounttable import mounts_below, read_mountinfo
 from swarmlet.util.unusable import BadVolume
-from swarmlet.util.waiting import Together
+from swarmlet.util.waiting import Batcher
 
 #: Seconds that a server has to answer, and that the kernel has to let go of one.
 TIMEOUT = 30.0
@@ -35,8 +35,8 @@ _PROGRAM = (
     "from swarmlet.engine.volumes.mounthelper import main; main()"
 )
 #: The places that somebody waits to have looked at. Each has its own line: its server may be gone.
-_looks: WeakValueDictionary[Path, Together[Path, OSError]] = WeakValueDictionary()
-_reaches: WeakValueDictionary[Path, Together[Path, None]] = WeakValueDictionary()
+_looks: WeakValueDictionary[Path, Batcher[Path, OSError]] = WeakValueDictionary()
+_reaches: WeakValueDictionary[Path, Batcher[Path, None]] = WeakValueDictionary()
 
 
 async def mount(name: str, source: FileSystem, place: Path) -> None:
@@ -64,7 +64,7 @@ async def look(what: str, place: Path) -> None:
 
     Those who ask together share a process: hundreds of tasks may start at once.
     """
-    looks = _looks.setdefault(place, Together(_failures_at))
+    looks = _looks.setdefault(place, Batcher(_failures_at))
     failure: OSError | None = _no_answer()
     with trio.move_on_after(TIMEOUT + DEATH_SECONDS):  # the wait for the look before counts
         failure = (await looks.ask([place])).get(place)
@@ -78,7 +78,7 @@ async def reach(place: Path) -> None:
 
     A thread that waits for FUSE would survive the daemon's death, with its lock and its ports.
     """
-    await _reaches.setdefault(place, Together(_reached)).ask([place])
+    await _reaches.setdefault(place, Batcher(_reached)).ask([place])
 
 
 async def _reached(places: set[Path]) -> dict[Path, None]:

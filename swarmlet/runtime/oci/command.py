@@ -34,7 +34,7 @@ lazy from swarmlet.docker.units import parse_size
 lazy from swarmlet.fields.reader import AnyCase
 lazy from swarmlet.runtime.host import probe
 lazy from swarmlet.runtime.oci import foreground
-lazy from swarmlet.runtime.oci.creation import Maker, Wishes
+lazy from swarmlet.runtime.oci.creation import Maker, RunOptions
 lazy from swarmlet.runtime.oci.notifying import open_relay
 lazy from swarmlet.runtime.oci.reports import features, lines_of, template
 lazy from swarmlet.runtime.seccompprofile import ACTIONS, OPERATORS
@@ -225,7 +225,9 @@ class Command:
 
     def do_create(self, words: list[str]) -> int:
         options, container_id = self._one(words, CREATE)
-        self.maker.create(container_id, bundle_of(options), wishes_of(options, waits_alone=True))
+        self.maker.create(
+            container_id, bundle_of(options), run_options_of(options, waits_alone=True)
+        )
         return 0
 
     def do_run(self, words: list[str]) -> int:
@@ -233,8 +235,8 @@ class Command:
         masters: list[int] = []
         detach = options.flag("detach")
         runtime = self.maker
-        wishes = wishes_of(options, None if detach else masters.append)
-        record = runtime.create(container_id, bundle_of(options), wishes)
+        run_options = run_options_of(options, None if detach else masters.append)
+        record = runtime.create(container_id, bundle_of(options), run_options)
         # Held before the start: a pid of a process that we do not reap could be another's.
         pidfd = syscalls.pidfd_open(record.pid)
         try:
@@ -295,8 +297,8 @@ class Command:
         process = process_of(options, args, config, read_file)
         masters: list[int] = []
         detach = options.flag("detach")
-        wishes = wishes_of(options, None if detach else masters.append)
-        made = runtime.execute(container_id, process, wishes, subgroups_of(options))
+        run_options = run_options_of(options, None if detach else masters.append)
+        made = runtime.execute(container_id, process, run_options, subgroups_of(options))
         if detach:
             return 0
         return foreground.wait(made.pid, made.pidfd, masters[0] if masters else -1)
@@ -426,9 +428,9 @@ def bundle_of(options: Options) -> str:
     return os.path.abspath(options.get("bundle", "."))
 
 
-def wishes_of(
+def run_options_of(
     options: Options, on_master: Callable[[int], None] | None = None, *, waits_alone: bool = False
-) -> Wishes:
+) -> RunOptions:
     preserved = options.number("preserve-fds", 0)
     count = os.environ.get("LISTEN_FDS", "")
     listening = int(count) if is_number(count) else 0
@@ -436,7 +438,7 @@ def wishes_of(
     fill_descriptors(3 + kept)
     # sd_listen_fds(3): variables with another pid were inherited by mistake.
     is_meant = os.environ.get("LISTEN_PID", "") in ("", str(os.getpid()))
-    return Wishes(
+    return RunOptions(
         console_socket=options.get("console-socket", ""),
         pid_file=options.get("pid-file", ""),
         preserve_fds=kept,

@@ -65,7 +65,7 @@ LOOK_AGAIN_MS = 100
 
 
 @named_value
-class Wishes:
+class RunOptions:
     """What the caller of create, run or exec wants beside the document."""
 
     console_socket: str = ""
@@ -102,14 +102,14 @@ def load(bundle: str) -> object:
 
 
 class Maker(Runtime):
-    def create(self, container_id: str, bundle: str, wishes: Wishes) -> Record:
+    def create(self, container_id: str, bundle: str, run_options: RunOptions) -> Record:
         """Make the container up to "created"."""
         check_root()
         document = load(bundle)
         config = read_config(document, bundle)
         folder = self.store.folder(container_id)
         notifies = False
-        if wishes.notify:
+        if run_options.notify:
             from swarmlet.runtime.oci.notifying import add_socket
 
             if notifies := add_socket(document, config, folder):
@@ -120,7 +120,7 @@ class Maker(Runtime):
         if bundleplan.own_users(config):
             config = changed(config, missing_devices=tuple(missing_devices(config)))
         check_host(config)
-        check_terminal(config.process, wishes)
+        check_terminal(config.process, run_options)
         parent, _, group = (config.cgroups_path or f"{DEFAULT_PARENT}/{container_id}").rpartition(
             "/"
         )
@@ -143,9 +143,9 @@ class Maker(Runtime):
             group,
             folder,
             seccomp,
-            keyring=wishes.keyring,
-            pivot=wishes.pivot,
-            sockets=wishes.listening,
+            keyring=run_options.keyring,
+            pivot=run_options.pivot,
+            sockets=run_options.listening,
         )
         # Before the cleanup below, which kills what is in the group. A taken id has its own words.
         if not os.path.exists(folder):
@@ -160,7 +160,7 @@ class Maker(Runtime):
                 self.store.keep(record, document, config)
                 if notifies:
                     os.mkdir(f"{folder}/{NOTIFY}")
-                return self._bear(record, config, made, wishes, mounted)
+                return self._bear(record, config, made, run_options, mounted)
             except BaseException:
                 with suppress(RuntimeFailure):
                     record = self.store.read(container_id)  # says whether its root is mounted
@@ -174,7 +174,7 @@ class Maker(Runtime):
         record: Record,
         config: Config,
         made: bundleplan.BundlePlan,
-        wishes: Wishes,
+        run_options: RunOptions,
         mounted: Mounted,
     ) -> Record:
         trees = self._prepare(record, made.prepare)
@@ -189,7 +189,7 @@ class Maker(Runtime):
             record.driver(self.host).unified(record.group),
             plan_file(made.birth, made.launch, made.clone, wait=True),
             trees=trees,
-            wishes=wishes,
+            run_options=run_options,
             listener=listener.fileno(),
         )
         record = changed(record, pid=child.pid, start_ticks=child.start_ticks)
@@ -208,14 +208,14 @@ class Maker(Runtime):
                 case bytes() as word if word == READY:
                     break
                 case int() as master:
-                    give_master(master, wishes)
+                    give_master(master, run_options)
                 case dict() as failed:
                     raise self._failure(record, failed, [*made.birth, *made.launch])
         listener.close()
         self.store.write(record)
         # Only now is it "created": an exec before would find the host's files.
         os.rename(f"{folder}/{UNBORN}", f"{folder}/{START}")
-        write_pid(wishes.pid_file, record.pid)
+        write_pid(run_options.pid_file, record.pid)
         return record
 
     def _filter(self, config: Config, process: Process | None) -> bytes | None:
@@ -234,14 +234,18 @@ class Maker(Runtime):
     # Further processes.
 
     def execute(
-        self, container_id: str, process: Process, wishes: Wishes, subgroups: Mapping[str, str]
+        self,
+        container_id: str,
+        process: Process,
+        run_options: RunOptions,
+        subgroups: Mapping[str, str],
     ) -> Newborn:
         """Run *process* in the container, also before its start; return when execve succeeded.
 
         *subgroups* are groups below the container's for it, by controller; "" stands for all.
         """
         record = self.store.read(container_id)
-        status = self.store.status(record, ignore_paused=wishes.ignore_paused)
+        status = self.store.status(record, ignore_paused=run_options.ignore_paused)
         if status not in ("created", "running"):
             text = f"cannot exec in a container that is {status}"
             raise RuntimeFailure(container_id, text)
@@ -250,7 +254,7 @@ class Maker(Runtime):
             # The process that waits has all capabilities and no filter yet.
             text = "cannot exec with CAP_SYS_PTRACE in a container that is created"
             raise RuntimeFailure(container_id, text, advice="start it first")
-        check_terminal(process, wishes)
+        check_terminal(process, run_options)
         config = self.store.config(record)
         driver = record.driver(self.host)
         seccomp = self._filter(config, process)
@@ -270,22 +274,22 @@ class Maker(Runtime):
             unified,
             plan_file(first, launch, clone, wait=False),
             trees=[],
-            wishes=wishes,
+            run_options=run_options,
             target=pidfd,
         )
         os.close(pidfd)
         try:
             while True:
-                if not wishes.ignore_paused:
+                if not run_options.ignore_paused:
                     self._wait_unless_paused(record, child.channel)
                 match next(said, None):
                     case int() as master:
-                        give_master(master, wishes)
+                        give_master(master, run_options)
                     case dict() as failed:
                         raise failure_of(container_id, failed, [*first, *launch])
                     case None:
                         break
-            write_pid(wishes.pid_file, child.pid)
+            write_pid(run_options.pid_file, child.pid)
         except OSError, RuntimeFailure:
             # The caller learns of a failure, and could not find the process to end it.
             syscalls.pidfd_send_signal(child.pidfd, signal.SIGKILL)
@@ -337,7 +341,7 @@ def conversation(
     plan_fd: int,
     *,
     trees: list[int],
-    wishes: Wishes,
+    run_options: RunOptions,
     listener: int = -1,
     target: int = -1,
 ) -> tuple[Newborn, Iterator[Any]]:
@@ -345,12 +349,16 @@ def conversation(
 
     The iterator ends with the child's end of file.
     """
-    kept = tuple(range(3, 3 + wishes.preserve_fds))
+    kept = tuple(range(3, 3 + run_options.preserve_fds))
 
     def kind(*values: Any, **named: Any) -> BundleChild:
-        above = 3 + wishes.preserve_fds
+        above = 3 + run_options.preserve_fds
         return BundleChild(
-            *values, listener=listener, kept_above=above, waits_alone=wishes.waits_alone, **named
+            *values,
+            listener=listener,
+            kept_above=above,
+            waits_alone=run_options.waits_alone,
+            **named,
         )
 
     above = (*kept, *([listener] if listener >= 0 else []))
@@ -505,27 +513,27 @@ def check_group(record: Record) -> None:
         raise RuntimeFailure(record.id, text, advice="give it a linux.cgroupsPath of its own")
 
 
-def check_terminal(process: Process | None, wishes: Wishes) -> None:
+def check_terminal(process: Process | None, run_options: RunOptions) -> None:
     if process is None:
         return
-    if process.terminal and not wishes.console_socket and wishes.on_master is None:
+    if process.terminal and not run_options.console_socket and run_options.on_master is None:
         raise SpecError("process.terminal", "a terminal needs --console-socket when detached")
-    if not process.terminal and wishes.console_socket:
+    if not process.terminal and run_options.console_socket:
         raise SpecError("process.terminal", "must be true where --console-socket is given")
 
 
-def give_master(master: int, wishes: Wishes) -> None:
+def give_master(master: int, run_options: RunOptions) -> None:
     """Hand the terminal's other end to the console socket, or to the caller that waits."""
-    if not wishes.console_socket:
-        assert wishes.on_master is not None
-        wishes.on_master(master)
+    if not run_options.console_socket:
+        assert run_options.on_master is not None
+        run_options.on_master(master)
         return
     try:
         with Channel(STREAM) as console:
-            console.connect(wishes.console_socket)
+            console.connect(run_options.console_socket)
             send_fds(console, [b"/dev/ptmx"], [master])
     except OSError as failure:
-        text = f"--console-socket {wishes.console_socket}: {failure.strerror}"
+        text = f"--console-socket {run_options.console_socket}: {failure.strerror}"
         raise RuntimeFailure("", text) from None
     finally:
         os.close(master)

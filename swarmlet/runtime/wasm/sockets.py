@@ -250,27 +250,27 @@ class Sockets:
         """Wait for the first of several things."""
         now = time.monotonic_ns()
         places = range(wanted, wanted + count * SUBSCRIPTION_BYTES, SUBSCRIPTION_BYTES)
-        asked = [self._read_wish(view, place, now) for place in places]
+        asked = [self._read_subscription(view, place, now) for place in places]
         masks: dict[int, int] = {}
-        for wish in asked:
-            if wish.number is not None:
-                masks[wish.number] = masks.get(wish.number, 0) | wish.mask
+        for one in asked:
+            if one.number is not None:
+                masks[one.number] = masks.get(one.number, 0) | one.mask
         poll = select.poll()
         for number, mask in masks.items():
             poll.register(number, mask)
-        due = min((wish.due for wish in asked if wish.due is not None), default=None)
+        due = min((one.due for one in asked if one.due is not None), default=None)
         happened = dict(poll.poll(None if due is None else max(0, due - now) / 1e6))
         now, told = time.monotonic_ns(), 0
-        for wish in asked:
-            mask = happened.get(wish.number, 0) if wish.number is not None else 0
-            if mask & (wish.mask | select.POLLHUP | select.POLLERR) or (wish.due or now + 1) <= now:
+        for one in asked:
+            mask = happened.get(one.number, 0) if one.number is not None else 0
+            if mask & (one.mask | select.POLLHUP | select.POLLERR) or (one.due or now + 1) <= now:
                 hung_up = HANGUP if mask & select.POLLHUP else 0
-                event = wish.word, SUCCESS, wish.kind, 1 if mask else 0, hung_up
+                event = one.word, SUCCESS, one.kind, 1 if mask else 0, hung_up
                 _EVENT.pack_into(view, events + told * _EVENT.size, *event)
                 told += 1
         struct.pack_into("<I", view, found, told)
 
-    def _read_wish(self, view: memoryview, place: int, now: int) -> Subscription:
+    def _read_subscription(self, view: memoryview, place: int, now: int) -> Subscription:
         """Read a `subscription`. Raises KeyError for a descriptor that is not there."""
         word, kind = struct.unpack_from("<QB", view, place)
         number, due = struct.unpack_from("<I4xQ", view, place + 16)

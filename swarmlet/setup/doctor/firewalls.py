@@ -26,7 +26,7 @@ from swarmlet.setup.doctor.iptables import Packet, Table
 from swarmlet.util.records import dataclass
 
 WHY = "the traffic between nodes, from containers to the outside, and to published ports"
-#: The ports after the node's own are WireGuard's: two for encrypted networks, one for detours.
+#: The ports after the node's own are WireGuard's: two for encrypted networks, one for NAT tunnels.
 WIREGUARD_PORTS = 3
 ELSEWHERE = ip_address("192.0.2.1")  # RFC 5737
 #: IPv6 clients are redirected to ports that the kernel chooses (network/ipv6proxy.py), which no

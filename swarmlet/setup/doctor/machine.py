@@ -137,7 +137,7 @@ FLUSHES = 5
 MEMORY_GOOD_BYTES = GIB // 4
 #: Where an overlay cannot have its upper layer, or the state does not outlive a reboot.
 BAD_FILE_SYSTEMS = {"nfs", "nfs4", "overlay", "cifs", "vfat", "9p", "fuseblk", "ramfs"}
-FLEETING_FILE_SYSTEMS = {"tmpfs"}
+EPHEMERAL_FILE_SYSTEMS = {"tmpfs"}
 #: A clock that is before this was never set: the year of this program.
 YEAR_MIN = 2025
 STA_UNSYNC = 0x40  # <sys/timex.h>
@@ -373,7 +373,7 @@ def disk(folder: Path, kind: str, free_bytes: int, free_inodes: int, flush: floa
     error = None
     if kind in BAD_FILE_SYSTEMS:
         error = f"{folder} is on {kind}, over which the kernel lays no overlay"
-    elif kind in FLEETING_FILE_SYSTEMS:
+    elif kind in EPHEMERAL_FILE_SYSTEMS:
         error = f"{folder} is on {kind}: this node forgets its swarm when it reboots"
     if math.isinf(flush):
         error = f"{folder} is read-only, as the kernel makes it after an error: see `dmesg`"
@@ -383,7 +383,7 @@ def disk(folder: Path, kind: str, free_bytes: int, free_inodes: int, flush: floa
         error,
         why="containers' layers and the node's identity",
         fix="another --state-dir, on ext4, xfs or btrfs",
-        optional=kind in FLEETING_FILE_SYSTEMS,
+        optional=kind in EPHEMERAL_FILE_SYSTEMS,
         detail=kind,
     )
     speed = feature(

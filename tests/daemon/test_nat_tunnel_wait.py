@@ -1,4 +1,4 @@
-"""A node behind a router listens on the detour once the host has its address there."""
+"""A node behind a router listens on the NAT tunnel once the host has its address there."""
 
 import errno
 from unittest.mock import AsyncMock

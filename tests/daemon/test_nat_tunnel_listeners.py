@@ -1,4 +1,4 @@
-"""A node behind a router that listens at one address is reached at its address on the detour."""
+"""A node behind a router that listens at one address is also reached through the NAT tunnel."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ def listens(host: str, port: int) -> bool:
         return client.connect_ex((host, port)) == 0
 
 
-@pytest.mark.parametrize("is_card", [True, False])
+@pytest.mark.parametrize("is_local", [True, False])
 async def test_it_listens_at_its_present_address_there_unless_it_keeps_to_loopback(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, is_card: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, is_local: bool
 ) -> None:
-    if is_card:
+    if is_local:
         monkeypatch.setattr(listeners, "is_loopback", lambda _: False)
     hosts = "127.0.0.2", "127.0.0.3"
     with closing(await founder(tmp_path)) as node:
@@ -39,7 +39,7 @@ async def test_it_listens_at_its_present_address_there_unless_it_keeps_to_loopba
                 monkeypatch.setattr(node._network.nat_tunnel, "own_address", own)
                 await trio.sleep(2 * LISTEN_RETRY)
                 for host in hosts:
-                    assert listens(host, node.port) is (is_card and host == own)
+                    assert listens(host, node.port) is (is_local and host == own)
             nursery.cancel_scope.cancel()
 
 
