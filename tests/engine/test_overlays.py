@@ -43,7 +43,7 @@ class Host:
         self.asked: list[str] = []
 
     @property
-    def requested(self) -> int:
+    def wished(self) -> int:
         return self.bell.rung
 
     async def wait_wished(self, beyond: int) -> None:
@@ -216,7 +216,7 @@ async def test_what_a_backup_has_of_an_earlier_run_is_put_right(autojump_clock, 
 
 
 @pytest.mark.parametrize(
-    ("request", "field", "value"),
+    ("asked_for", "field", "value"),
     [
         ("asked_address", "address", "10.128.0.77"),
         ("asked_mac", "mac", "02:00:00:00:00:77"),
@@ -224,14 +224,14 @@ async def test_what_a_backup_has_of_an_earlier_run_is_put_right(autojump_clock, 
     ],
 )
 async def test_an_address_that_is_not_given_back_yet_overrides_no_request(
-    request, field, value
+    asked_for, field, value
 ) -> None:
     host = Host()
     host.tell(ENDPOINT)
     overlays, table = on_shop(host, up=False)
     record = table[DB].record
     both = SwarmNetwork(subnet="10.128.0.0/24", subnet_ipv6="fd00::/64")
-    asked = Attachment(network=SHOP, name="shop", swarm=both, **{request: value})
+    asked = Attachment(network=SHOP, name="shop", swarm=both, **{asked_for: value})
     record = record.changed(config=replace(record.config, attachments=(asked,)))
     for _ in range(2):
         assert getattr((await overlays.join(record)).config.attachments[0], field) == value
