@@ -15,6 +15,7 @@ from typing import Any
 from swarmlet.model import NAMESPACE
 from swarmlet.model.routes import LABEL as ROUTES
 from swarmlet.model.routes import split_routes
+from swarmlet.stack.compose.binds import directory_mount
 from swarmlet.stack.compose.export import SAME, duration_text, size_text
 from swarmlet.stack.compose.services import DATA, OWN
 
@@ -203,6 +204,8 @@ class _Writer:
         return name.removeprefix(self._prefix)
 
     def _mount(self, mount: Document) -> str:
+        if mount == directory_mount(mount["Target"]):
+            return f"{mount['Target']} (a directory of the stack's files)"
         rest = dict(mount)
         source, target = self._short(rest.pop("Source", "")), rest.pop("Target")
         short = ":".join(filter(None, (source, target, "ro" * rest.pop("ReadOnly", False))))

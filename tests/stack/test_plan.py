@@ -63,6 +63,7 @@ def test_another_content_is_one_changed_secret():
         ("", "stop_grace_period: 1m", "stop_grace_period: 10s → 1m"),
         ("", "restart: on-failure", "deploy.restart_policy.condition: any → on-failure"),
         ("", "ports: ['127.0.0.1:81:80']", "ports: + 127.0.0.1:81:80"),
+        ("", "tmpfs: ['/t:size=64k,mode=555']", "volumes: + /t (a directory of the stack's files)"),
         ("volumes: ['/a:/b:ro']", "", "volumes: - /a:/b:ro"),
         ("", "networks: [default, back]", "networks: + back (aliases=web)"),
         ("", "healthcheck: {interval: 3s}", "healthcheck.interval: (none) → 3s"),

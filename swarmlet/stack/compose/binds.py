@@ -57,7 +57,7 @@ class Binds:
             try:
                 files = list_files(source)
                 if "" not in files:  # as a bind does, it hides what the image has there
-                    mounts.append(_directory(target))
+                    mounts.append(directory_mount(target))
                 covered = tuple(f"{one}/" for one in places if one.startswith(f"{target}/"))
                 for name, is_executable in sorted(files.items()):
                     path, place = (posixpath.normpath(f"{one}/{name}") for one in (source, target))
@@ -91,6 +91,6 @@ class Binds:
         return name
 
 
-def _directory(target: str) -> Document:
+def directory_mount(target: str) -> Document:
     options = {"SizeBytes": 64 << 10, "Mode": 0o555}
     return {"Type": "tmpfs", "Target": target, "TmpfsOptions": options}
