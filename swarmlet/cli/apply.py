@@ -72,12 +72,12 @@ def apply(
         )
     except Unreadable as exc:
         raise Failure(str(exc.finding)) from None
-    options["no_build"] = True
+    options |= {"no_build": True, "prune": prune}
     deployments = [ShownDeployment(app, one.stack, one.changes, options) for one in surveys]
     for deployment in deployments:  # all namespaces are checked before the first one changes
         if plan:
             deployment.show_plan()
-        else:
+        elif len(deployments) > 1:
             deployment.prepare()
     if not plan:
         for deployment in deployments:

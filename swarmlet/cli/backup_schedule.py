@@ -25,6 +25,7 @@ from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.addons.backups import catalog
 lazy from swarmlet.addons.backups.sources import Source, survey
 lazy from swarmlet.model import backups
+lazy from swarmlet.stack.backupnow import back_up_now, check_schedule
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -295,16 +296,8 @@ def _reading(found: dict[str, Any]) -> str:
 
 
 def _check(found: dict[str, Any], last: dict[str, Any] | None) -> None:
-    if not found["NodeAvailable"]:
-        raise Failure(
-            f"no backups are made: the directory is on {found['Node']}, which is down or no "
-            "manager; bring it back, or run `swarmlet backup schedule` on another manager"
-        )
-    if last and (last["Outcome"] != "complete" or last["Message"]):
-        text = f"backup {last['ID']}: {last['Outcome']}: {last['Message']}"
-        if last["Outcome"] != "complete" or not last["Message"].endswith(backups.REPAIRED):
-            raise Failure(text)
-        complain(f"swarmlet: {text}")
+    if warning := check_schedule(found, last):
+        complain(f"swarmlet: {warning}")
 
 
 @command()
@@ -314,10 +307,7 @@ def now(app: App) -> None:
 
     swarmlet backup now
     """
-    _check(_inspect(app), None)
-    request = app.client.post(f"{PATH}/run")["Request"]
-    while not (last := (found := _inspect(app))["Last"]) or last["Request"] < request:
-        _check(found, None)
-        time.sleep(0.5)  # noqa: TID251 (the command line)
-    _check(found, last)
-    emit(last["ID"])
+    made = back_up_now(app.client)
+    if made["Warning"]:
+        complain(f"swarmlet: {made['Warning']}")
+    emit(made["ID"])

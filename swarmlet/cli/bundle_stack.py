@@ -26,7 +26,7 @@ from swarmlet.util.numerals import is_number
 
 BLOBS_FOLDER = "blobs/sha256/"
 DOCUMENT_BYTES_MAX = 64 << 20
-_DEPLOY = {"atomic": True, "no_build": True, "resolve_image": "never"}
+_DEPLOY = {"atomic": True, "prune": True, "no_build": True, "resolve_image": "never"}
 _DEPLOY |= {"quiet": False, "detach": False, "with_registry_auth": False}
 
 

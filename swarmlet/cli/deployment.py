@@ -1,23 +1,26 @@
-"""Runs a deployment (stack/apply.py) for `stack deploy` and `apply`, and prints its progress."""
+"""Submits the deployment of `stack deploy` or `apply`, and prints its progress."""
 
 from __future__ import annotations
 
 import sys
 import tempfile
 from collections.abc import Iterable, Mapping
+from contextlib import ExitStack, closing
+from dataclasses import replace
 from typing import Any
 
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
-from swarmlet.cli.common import for_each
 from swarmlet.cli.declare import Choice, Option, Parsed, add_options
-from swarmlet.cli.watch import ShownWatcher
-from swarmlet.client.sync import ClientError
-from swarmlet.model.stacks import TIMEOUT_SECONDS
-from swarmlet.stack.apply import IN_PART, Deployment, Hooks
+from swarmlet.cli.watch import Screen
+from swarmlet.model.stacks import CHANGED_SINCE_PLAN, TIMEOUT_SECONDS, failed_task_lines
+from swarmlet.stack.apply import IN_PART, Deployment, Hooks, Plan, built_images
 from swarmlet.stack.compose.translate import Stack
+from swarmlet.stack.convergence import Line
 from swarmlet.stack.plan import CREATE, REMOVE, UPDATE, Change
-from swarmlet.stack.revisions import Intent, Recording
+from swarmlet.stack.submission import Document, Submission, logins_for
+from swarmlet.stack.submitting import Submitted, plan_id
 from swarmlet.util.numerals import parse_duration
+from swarmlet.util.texts import printable
 lazy from swarmlet.cli.build import build, trial_build
 lazy from swarmlet.cli.login import auth_header
 lazy from swarmlet.cli.stack_history import await_rollback
@@ -37,6 +40,9 @@ IMAGE_OPTIONS = (
         help="Let the nodes use your `swarmlet login` to pull the images.",
     ),
 )
+BACKUP_FIRST = Option(
+    "--backup-first", is_flag=True, help="Make a scheduled backup before the first change."
+)
 deploy_options = add_options(
     *IMAGE_OPTIONS,
     Option(
@@ -46,6 +52,7 @@ deploy_options = add_options(
         help="Let services start with an empty volume in place of this one, which is kept.",
     ),
     Option("--atomic", is_flag=True, help="Roll the whole stack back if the deployment fails."),
+    BACKUP_FIRST,
     Option(
         "--timeout",
         type=Parsed(parse_duration, "duration"),
@@ -62,37 +69,40 @@ class ShownDeployment:
     def __init__(
         self, app: App, stack: Stack, changes: Iterable[Change], options: Mapping[str, Any]
     ) -> None:
-        self._app = app
-        self._name = stack.name
+        self._app, self._stack, self._changes = app, stack, list(changes)
         self._quiet: bool = options["quiet"]
-        self._detach: bool = options["detach"]
-        self._atomic: bool = options.get("atomic", False)
-        if self._detach and (self._atomic or options.get("timeout")):
+        self._builds = {} if options["no_build"] else stack.builds
+        atomic = options.get("atomic", False)
+        if options["detach"] and (atomic or options.get("timeout")):
             raise Misuse("--atomic and --timeout wait for the services, so leave out --detach")
-        timeout = (options.get("timeout") or 0) / 1e9 or TIMEOUT_SECONDS * self._atomic
-        intent = Intent(atomic=self._atomic, source=options.get("source", ""))
-        self._recording = Recording(app.client, stack.name, intent)
-        hooks = Hooks(
-            note=progress,
-            changed=self._show_change,
-            build=None if options["no_build"] else self._build,
-            auth_headers=lambda image: auth_header(image) if options["with_registry_auth"] else {},
-            waiter=None
-            if self._detach
-            else StackWatcher(app.client, quiet=self._quiet, wants_all=True, timeout=timeout),
-        )
-        self._deployment = Deployment(
-            app.client,
-            stack,
-            changes,
-            hooks,
+        self._auth_headers = auth_header if options["with_registry_auth"] else lambda _: {}
+        self._submission = Submission(
+            stack=stack,
+            prune=options["prune"],
             resolve_image=options["resolve_image"],
             start_empty=options.get("start_empty", ()),
+            built=dict.fromkeys(built_images(stack), ""),
+            atomic=atomic,
+            detach=options["detach"],
+            timeout=(options.get("timeout") or 0) / 1e9 or TIMEOUT_SECONDS * atomic,
+            backup_first=options.get("backup_first", False),
+            source=options.get("source", ""),
         )
 
-    def show_plan(self) -> bool:
-        """Show what would change, and return whether there is anything. Raises Failure."""
-        plan = self._deployment.plan()
+    def _checker(self) -> Deployment:
+        trial = (lambda document: self._build(document, True)) if self._builds else None
+        return Deployment(
+            self._app.client,
+            self._stack,
+            self._changes,
+            Hooks(note=progress, trial_build=trial, auth_headers=self._auth_headers),
+            resolve_image=self._submission.resolve_image,
+            start_empty=self._submission.start_empty,
+        )
+
+    def show_plan(self) -> Plan:
+        """Show what would change. Raises Failure."""
+        plan = self._checker().plan()
         for change in plan.changes:
             emit(str(change))
             for line in change.lines:
@@ -103,35 +113,64 @@ class ShownDeployment:
             progress(note)
         if plan.faults:
             raise Failure("\n".join(plan.faults))
-        return bool(plan.changes)
+        return plan
+
+    def confirm(self, id_: str, version: str, read: Stack) -> None:
+        """Raise Failure unless the plan is still that one. The leader checks *version* again."""
+        if plan_id(version, read, self._checker().plan()) != id_:
+            text = f"stack {read.name}, a file or an image {CHANGED_SINCE_PLAN}"
+            raise Failure(f"{text}; see the new one with --plan")
+        self._submission = replace(self._submission, version=version)
 
     def prepare(self) -> None:
-        self._deployment.prepare()
+        """Check it now, for a command that changes something else first. Raises DeployError."""
+        self._checker().prepare()
 
     def run(self, *, is_last: bool = True) -> None:
-        recording = self._recording
+        """*is_last*: the command deploys no other stack after this one."""
+        for document in self._builds.values():
+            self._build(document, False)
+        built = {image: self._digest_of(image) for image in self._submission.built}
+        logins = logins_for(self._stack, self._auth_headers)
+        submission = replace(self._submission, built=built, logins=logins)
+        submitted, name = Submitted(self._app.client, submission), self._stack.name
         try:
-            # Ctrl-c must not make an atomic deployment succeed unverified.
-            has_changed = self._deployment.run(
-                is_last=is_last and not self._atomic, recording=recording
-            )
-        except (ClientError, Failure, KeyboardInterrupt) as exc:
-            if not recording.rollback:
+            with closing(_Progress(quiet=self._quiet)) as shown:
+                found = submitted.run(shown.show)
+        except KeyboardInterrupt:
+            if submitted.progress["Applied"] and is_last and not submission.atomic:
+                print("Operation continuing in background.")
+                print(f"Use `swarmlet stack history {name}` to see its outcome.")
+                if shown.has_failure:
+                    raise
+                return
+            found = submitted.follow(lambda _: None, cancels=True)
+            if not found["Rollback"] and found["State"] != "deployed":
+                progress(IN_PART if found["Changed"] else "Nothing was deployed.")
                 raise
-            progress(f"swarmlet: {str(exc) or 'the deployment was interrupted'}")
-            raise Failure(await_rollback(self._app, self._name, recording.rollback)) from None
-        if self._quiet:
-            return
-        if self._detach:  # the progress of a watched service names its nodes already
-            for note in self._deployment.bindings():
-                progress(note)
-        if not has_changed:
-            emit(f"Nothing has changed: stack {self._name} is what the file says.")
+            if not is_last and not found["Rollback"]:
+                raise
+        if found["State"] in ("failed", "interrupted"):
+            self._fail(found)
+        if not found["Changed"] and not self._quiet:
+            emit(f"Nothing has changed: stack {name} is what the file says.")
 
-    def _show_change(self, change: Change) -> None:
-        if not self._quiet:
-            emit(f"{DONE[change.verb]} {change.kind} {change.name}")
-            sys.stdout.flush()
+    def _fail(self, found: Document) -> None:
+        message = found["Message"] or f"the deployment was interrupted. {IN_PART}"
+        if not found["Rollback"]:
+            raise Failure(message)
+        progress(f"swarmlet: {message}")
+        for line in failed_task_lines(found["FailedTasks"]):
+            progress(printable(line))
+        raise Failure(await_rollback(self._app, self._stack.name, found["Rollback"]))
+
+    def _digest_of(self, image: str) -> str:
+        """Of an image that was just built; "" if the service cannot name it by that."""
+        if not self._builds:  # another node may have built a newer one
+            return ""
+        found = self._app.client.get(f"/images/{image}/json")
+        # With a digest the daemon shortens docker.io/me/app, which then differs from the file.
+        return str(found["Descriptor"]["digest"]) if image in found["RepoTags"] else ""
 
     def _build(self, document: dict[str, Any], is_trial: bool) -> str:
         """A trial tags nothing, and returns the digest that the image would have."""
@@ -149,36 +188,35 @@ class ShownDeployment:
         return ""
 
 
-class StackWatcher(ShownWatcher):
-    """The Waiter of a deployment: it shows each service under its name."""
+class _Progress:
+    """Shows the events of a deployment: each service under its name."""
 
-    def wait_for_dependency(self, name: str) -> None:
-        try:
-            self._show(name)
-        except KeyboardInterrupt:
-            progress(IN_PART)
-            raise
+    def __init__(self, *, quiet: bool) -> None:
+        self._screens = ExitStack()
+        self._quiet = quiet
+        self._service = ""
+        self._screen = Screen(quiet=True)
+        self.has_failure = False
 
-    def wait_for_all(self, *, is_last: bool) -> None:
-        """If nothing is left to do, ctrl-c only ends the watching; failures until then count."""
-        is_ended = False
+    def close(self) -> None:
+        self._screens.close()
 
-        def watch(name: str) -> None:
-            nonlocal is_ended
-            try:
-                if not is_ended:
-                    self._show(name)
-            except KeyboardInterrupt:
-                if not is_last:
-                    progress(IN_PART)
-                    raise
-                is_ended = True
-
-        for_each(self.names, watch)
-
-    def _show(self, name: str) -> None:
-        if self.forget_if_settled(name):
+    def show(self, event: Document) -> None:
+        if event.get("Service") != self._service:
+            self.close()
+            self._service = ""
+        if "Note" in event and not (self._quiet and event.get("Minor")):
+            progress(event["Note"])
+        self.has_failure |= "Failed" in event
+        if self._quiet:
             return
-        if not self._quiet:
-            print(f"Service {name}:", flush=True)
-        self.wait(name)
+        if change := event.get("Change"):
+            emit(f"{DONE[change['Verb']]} {change['Kind']} {change['Name']}")
+            sys.stdout.flush()
+        if "Lines" in event:
+            if not self._service:
+                self._service = event["Service"]
+                print(f"Service {self._service}:", flush=True)
+                self._screen = self._screens.enter_context(Screen())
+            keys = "Key", "Text", "Error", "News"
+            self._screen.show(Line(*(line[key] for key in keys)) for line in event["Lines"])

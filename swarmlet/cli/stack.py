@@ -21,6 +21,7 @@ from swarmlet.stack.compose.loader import load
 from swarmlet.stack.compose.translate import Stack, write_stack
 from swarmlet.stack.document import Findings, Unreadable
 from swarmlet.stack.sidecars import mounts
+from swarmlet.stack.submitting import plan_id, stack_version
 from swarmlet.stack.survey import survey
 lazy from swarmlet.stack.yamlfile import write_documents
 
@@ -48,6 +49,7 @@ def files_options[F: Callable[..., Any]](function: F) -> F:
 @command()
 @files_options
 @option("--plan", is_flag=True, help="Only show what would change.")
+@option("--confirm", metavar="ID", help="Deploy only if the plan is still the one with this ID.")
 @option(
     "--prune",
     is_flag=True,
@@ -64,7 +66,7 @@ def deploy(
     env_files: tuple[str, ...],
     profiles: tuple[str, ...],
     plan: bool,
-    prune: bool,
+    confirm: str | None,
     **options: Any,
 ) -> None:
     """Create the services, networks, secrets and configs of a Compose file, or update them.
@@ -72,12 +74,16 @@ def deploy(
     swarmlet stack deploy -c compose.yaml shop
     """
     read = _read(app, stack, files, env_files, profiles)
+    version = stack_version(app.client, read.name) if plan or confirm else ""
+    prune = options["prune"]
     wanted, changes = survey(app.client, read, prune=prune, note=progress, asks_nodes=True)
     deployment = ShownDeployment(app, wanted, changes, options)
     if plan:
-        deployment.show_plan()
+        if (shown := deployment.show_plan()).changes:
+            progress(f"To deploy exactly this, add --confirm {plan_id(version, read, shown)}")
         return
-    deployment.prepare()
+    if confirm:
+        deployment.confirm(confirm, version, read)
     deployment.run()
 
 
@@ -103,9 +109,8 @@ def diff(
     """
     read = _read(app, stack, files, env_files, profiles)
     wanted, changes = survey(app.client, read, prune=prune, note=progress, asks_nodes=True)
-    if ShownDeployment(
-        app, wanted, changes, {**options, "quiet": True, "detach": True}
-    ).show_plan():
+    options |= {"quiet": True, "detach": True, "prune": prune}
+    if ShownDeployment(app, wanted, changes, options).show_plan().changes:
         raise Failure("")
 
 

@@ -17,10 +17,11 @@ from swarmlet.docker.logins import registry_of
 from swarmlet.docker.times import duration
 from swarmlet.files.textfiles import decode
 from swarmlet.model.gitsource import LOGIN, VARIABLE
-from swarmlet.model.stacks import short_id
+from swarmlet.model.stacks import failed_task_lines, short_id
 from swarmlet.stack.revisions import PATH
 from swarmlet.stack.waiting import Retries
 from swarmlet.util.numerals import parse_duration
+from swarmlet.util.texts import printable
 lazy from swarmlet.cli.login import auth_header
 lazy from swarmlet.stack.compose.interpolation import read_variables
 
@@ -44,6 +45,7 @@ FILES = {"token_file": "Token", "ca_file": "CA", "ssh_key": "SSHKey", "known_hos
 @option(
     "--correct-drift", is_flag=True, help="Undo changes that were made to the stack in other ways."
 )
+@option("--backup-first", is_flag=True, help="Make a scheduled backup before each deployment.")
 @option("--env-file", metavar="FILE", help="Variables for the Compose file; they are kept secret.")
 @option(
     "--token-file",
@@ -108,6 +110,7 @@ def follow(app: App, stack: str, detach: bool, grants: tuple[str, ...], **option
         "Window": options["window"],
         "TimeZone": options["time_zone"],
         "CorrectDrift": options["correct_drift"],
+        **({"BackupFirst": True} if options["backup_first"] else {}),
         **({"Grants": list(grants)} if grants else {}),
     }
     app.client.call("PUT", f"{path_of(stack)}/follow", document)
@@ -156,11 +159,15 @@ def _await_first_round(app: App, stack: str) -> None:
                 _show_grants(status)
                 has_grants = True
             if follow["Error"] and not is_busy:
+                for line in failed_task_lines(follow.get("FailedTasks", ())):
+                    progress(printable(line))
                 raise Failure(
                     f"{follow['Error']}\nThe stack is still followed; run this command again with "
                     f"other settings, or `swarmlet stack unfollow {stack}`."
                 )
             if follow["Applied"] and not is_busy:
+                for warning in follow.get("Warnings", ()):
+                    progress(printable(warning))
                 emit(f"Stack {stack} is at commit {short_id(follow['Applied'])}.")
                 return
             if follow["Waiting"] not in ("", said):

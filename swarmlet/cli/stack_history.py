@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from swarmlet.cli.app import App, Failure, emit, progress
@@ -10,8 +10,9 @@ from swarmlet.cli.common import format_option, no_trunc_option
 from swarmlet.cli.declare import Between, argument, command, option, pass_app
 from swarmlet.cli.history import when, who
 from swarmlet.cli.output import clean_texts, show, show_documents
-from swarmlet.model.stacks import short_id
-from swarmlet.stack.revisions import PATH, wait_for_revision
+from swarmlet.model.stacks import failed_task_lines, short_id
+from swarmlet.stack.revisions import PATH, find_revision, wait_for_revision
+from swarmlet.util.texts import printable
 
 COLUMNS = (
     ("REVISION", "Revision"),
@@ -39,6 +40,18 @@ def history(app: App, stack: str, format_: str, no_trunc: bool) -> None:
         show_documents(revisions, format_)
     else:
         show([clean_texts(_row(one, no_trunc)) for one in revisions], COLUMNS, format_)
+    if format_ in ("", "table", None):
+        for line in _details(revisions, no_trunc):
+            emit(printable(line))
+
+
+def _details(revisions: list[Any], no_trunc: bool) -> Iterator[str]:
+    """The warnings and failed tasks of the last two, which are a failure and its rollback."""
+    for one in revisions if no_trunc else revisions[-2:]:
+        backup = [f"backup {one['Backup']} was made first"] if one.get("Backup") else []
+        failed = failed_task_lines(one.get("FailedTasks", ()))
+        if lines := [*failed, *backup, *one.get("Warnings", ())]:
+            yield from ("", f"Revision {one['Number']}:", *(f"  {line}" for line in lines))
 
 
 def path_of(stack: str) -> str:
@@ -77,16 +90,18 @@ def _row(revision: Mapping[str, Any], no_trunc: bool) -> dict[str, str]:
     metavar="REVISION",
     help="Default: the last good one before the newest.",
 )
+@option("--withdraw", type=Between(1), metavar="REVISION", help="Only if this is still the newest.")
 @option("-d", "--detach", is_flag=True, help="Do not wait until all tasks run.")
 @argument("stack")
 @pass_app
-def rollback(app: App, stack: str, to: int | None, detach: bool) -> None:
+def rollback(app: App, stack: str, to: int | None, withdraw: int | None, detach: bool) -> None:
     """Return a stack to an earlier revision. Its volumes stay as they are.
 
     swarmlet stack rollback --to 3 shop
     """
-    number = app.client.post(f"{path_of(stack)}/rollback", to=to)["Number"]
+    number = app.client.post(f"{path_of(stack)}/rollback", to=to, withdraw=withdraw)["Number"]
     if detach:
+        _show_warnings(find_revision(app.client, stack, number))
         emit(f"Stack {stack} is being rolled back, as revision {number}.")
     else:
         emit(await_rollback(app, stack, number))
@@ -94,12 +109,13 @@ def rollback(app: App, stack: str, to: int | None, detach: bool) -> None:
 
 def await_rollback(app: App, stack: str, number: int) -> str:
     """Return the sentence that says how revision *number* has succeeded. Raises Failure."""
-    progress(f"Rolling back stack {stack}...")
+    progress(f"Rolling back stack {stack} from revision {number - 1}...")
     try:
         revision = wait_for_revision(app.client, stack, number)
     except KeyboardInterrupt:
         progress(f"The rollback continues; see `swarmlet stack history {stack}`.")
         raise
+    _show_warnings(revision)
     if revision["State"] != "deployed":
         reason = revision["Message"] or "it was interrupted"
         raise Failure(
@@ -108,3 +124,8 @@ def await_rollback(app: App, stack: str, number: int) -> str:
     if not revision["Restores"]:
         return f"Stack {stack} had no earlier revision, so it was removed. Its volumes stay."
     return f"Stack {stack} is back at revision {revision['Restores']}, as revision {number}."
+
+
+def _show_warnings(revision: Mapping[str, Any]) -> None:
+    for text in revision.get("Warnings", ()):
+        progress(printable(text))

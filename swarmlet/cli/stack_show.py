@@ -141,47 +141,51 @@ def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
 
     swarmlet stack rm shop
     """
-    found: dict[str, list[Any]] = {"service": [], "secret": [], "config": [], "network": []}
-    failed: list[str] = []
-    for stack in dict.fromkeys(stacks):
-        filters = {"label": [f"{NAMESPACE}={stack}"]}
-        own = {kind: app.client.get(f"/{kind}s", filters=filters) for kind in found}
-        if not _forget_revisions(app, stack) and not any(
-            own.values()
-        ):  # as with Docker, scripts remove a stack to be sure
-            progress(f"there is no stack {stack}; `swarmlet stack ls` lists them")
-        for kind, rows in own.items():
-            found[kind] += rows
-    # Kind by kind, for the services of one stack may use what belongs to another.
-    stopping = []
-    for kind, rows in found.items():
-        for row in rows:
-            id_ = row.get("ID") or row["Id"]
-            try:
-                app.client.delete(f"/{kind}s/{id_}")
-                emit(f"Removed {kind} {row['Spec']['Name'] if 'Spec' in row else row['Name']}")
-            except Refused as exc:  # another service may use it
-                if exc.status != 404:  # else another client was faster
-                    failed.append(str(exc))
-                    continue
-            if kind == "service":
-                stopping.append(id_)
+    stopping: list[str] = []
+    errors = {stack: _remove(app, stack, stopping) for stack in dict.fromkeys(stacks)}
+    # The services of one stack may have used what belongs to another.
+    again = [stack for stack in errors if errors[stack]] if len(errors) > 1 else []
+    errors |= {stack: _remove(app, stack, stopping) for stack in again}
+    failed = [error for some in errors.values() for error in some]
     if not detach:
         failed += _wait_for_end(app, stopping)
     if failed:
         raise Failure("\n".join(failed))
 
 
-def _forget_revisions(app: App, stack: str) -> bool:
-    """Return whether there were any. This comes first, or the stack's secrets would be kept."""
+def _remove(app: App, stack: str, stopping: list[str]) -> list[str]:
+    """Return why some objects stay. *stopping* gets the IDs of the services."""
     try:
-        if app.client.delete(f"/swarmlet/stacks/{stack.replace('/', ' ')}")["Followed"]:
-            emit(f"Stopped following stack {stack}")
+        answer = app.client.delete(f"/swarmlet/stacks/{stack.replace('/', ' ')}")
     except Refused as exc:
         if exc.status not in (400, 404):
             raise
-        return False
-    return True
+        answer = {}
+    if "Removed" not in answer:
+        answer |= _remove_for_1_0(app, stack)
+    if "Followed" not in answer and not any(answer.values()):
+        # As with Docker, this is no failure: scripts remove a stack to be sure.
+        progress(f"there is no stack {stack}; `swarmlet stack ls` lists them")
+    if answer.get("Followed"):
+        emit(f"Stopped following stack {stack}")
+    for one in answer["Removed"]:
+        emit(f"Removed {one['Kind']} {one['Name']}")
+        stopping += [one["ID"]] * (one["Kind"] == "service")
+    return list(answer["Errors"])
+
+
+def _remove_for_1_0(app: App, stack: str) -> dict[str, list[Any]]:
+    """A leader that runs 1.0.0 only forgets the revisions."""
+    answer: dict[str, list[Any]] = {"Removed": [], "Errors": []}
+    for kind in ("service", "secret", "config", "network"):
+        for row in app.client.get(f"/{kind}s", filters={"label": [f"{NAMESPACE}={stack}"]}):
+            id_, name = row.get("ID") or row["Id"], row.get("Spec", row)["Name"]
+            try:
+                app.client.delete(f"/{kind}s/{id_}")
+                answer["Removed"].append({"Kind": kind, "Name": name, "ID": id_})
+            except Refused as exc:
+                answer["Errors"].append(str(exc))
+    return answer
 
 
 def _wait_for_end(app: App, services: list[str]) -> list[str]:

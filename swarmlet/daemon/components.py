@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from swarmlet.cluster.session import Kind
-from swarmlet.model import DeployState, Proxy, Table
+from swarmlet.model import Proxy, Table
 from swarmlet.model.proxies import DASHBOARD, PROXIES
 from swarmlet.runtime.helperprocess import was_started
 from swarmlet.util.records import dataclass
@@ -132,14 +132,6 @@ def _has_issuer(node: Node) -> bool:
     return is_enabled or _has_rows(Table.ISSUER_KEY, node)
 
 
-def _has_stack_work(node: Node) -> bool:
-    """Whether a stack is followed, or may have to be rolled back."""
-    return _has_rows(Table.FOLLOWED_STACK, node) or any(
-        row.state is DeployState.DEPLOYING and (row.atomic or row.restores is not None)
-        for row in _store(node).state.rows(Table.STACK_REVISION).values()
-    )
-
-
 async def _run_gitops(node: Node) -> None:
     socket, folder = node.settings.socket_path, node.settings.state_dir / "gitops"
     await GitOps(_store(node), _term(node).control, socket, folder).run()
@@ -176,7 +168,8 @@ COMPONENTS = (
     Component(
         "certificates", LEADER, _has_issuer, lambda node: Certifier(_term(node).leadership).run()
     ),
-    Component("stacks", LEADER, _has_stack_work, _run_gitops),
+    # It starts its process while a stack is deployed or followed.
+    Component("stacks", LEADER, _always, _run_gitops),
 )
 
 

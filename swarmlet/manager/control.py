@@ -182,6 +182,7 @@ class Control:
         awaits_images: bool = False,
         new_volumes: Mapping[str, Mount] = frozendict(),
         data: DataPlan | None = None,
+        completed: bool = False,
     ) -> Service:
         """Create it; its nodes may show *registry_auth* (X-Registry-Auth) to the registry.
 
@@ -212,6 +213,7 @@ class Control:
                 registry_auth=registry_auth,
                 image_at=now,
                 due_at=now if wanted.schedule is not None else 0.0,
+                completed_version=int(completed and wanted.is_job),
             )
             service = with_data(state, service, data)
             draft.put(service)
@@ -240,6 +242,7 @@ class Control:
         awaits_images: bool = False,
         new_volumes: Mapping[str, Mount] = frozendict(),
         data: DataPlan | None = None,
+        completed: bool = False,
     ) -> Service:
         """Replace the spec of *service*; *rollback* goes back to the one before instead.
 
@@ -287,6 +290,9 @@ class Control:
                 return current
             current = with_data(state, current, data)
             changed = put_spec(draft, current, wanted, allocator, now, update=update)
+            if completed and wanted.is_job:
+                changed = dataclasses.replace(changed, completed_version=changed.spec_version)
+                draft.put(changed)
             self._see_to_volumes(draft, changed, current.spec, new_volumes)
             return hold_update(draft, changed, lacking)
 

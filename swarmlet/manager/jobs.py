@@ -99,6 +99,8 @@ def run_job(
     """See that a task ends well in each of *slots*, in *most* of them at a time."""
     decisions = Decisions()
     schedule, version = service.spec.schedule, service.spec_version
+    if service.completed_earlier:
+        return Decisions(retire(list(filter(is_wanted, service_tasks)), Desired.SHUTDOWN))
     done = service_tasks.done.get(version, set()).intersection(slots)
     going_on = (service_tasks.sole.get(version, {}).keys() & rests).intersection(slots) - done
     quiet = going_on | (done & service_tasks.vacant)

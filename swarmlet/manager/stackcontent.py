@@ -60,6 +60,14 @@ def snapshot(state: ClusterState, stack: str) -> Content:
     )
 
 
+def objects_of(state: ClusterState, table: Table, stack: str) -> list[tuple[str, str]]:
+    """The ids and names of the stack's services, networks, secrets or configs, by name."""
+    rows = (row for row in state.rows(table).values() if not getattr(row, "removed", False))
+    specs = {row.id: row.spec if table in (Table.SERVICE, Table.NETWORK) else row for row in rows}
+    own = ((id_, spec.name) for id_, spec in specs.items() if _is_of(spec, stack))
+    return sorted(own, key=lambda one: one[1])
+
+
 def _is_of(labelled: Any, stack: str) -> bool:
     return bool(labelled.labels.get(NAMESPACE) == stack)
 

@@ -1,20 +1,24 @@
 """The rules for the revisions of stacks, and for followed stacks. Pure.
 
-Whoever deploys a stack calls begin() before the first change and finish() after the last. In
-between it sends heartbeats, which only the leader's memory keeps (Activity). A revision that is
-`deploying` without them was interrupted, so a deployer that is killed need not say so itself.
+The leader's process calls begin() before the first change, and succeed() or fail() after the last
+(stack/deployer.py). The revision keeps what was submitted until then, so that the next leader can
+go on. One that is too large for that counts as interrupted soon after a change of leader. So does
+that of a client of 1.0.0, which deploys by itself, when its heartbeats end.
 
-A rollback is a revision that names the one that it restores. The leader's process carries it out
-(addons/gitops), so the user who asks for it needs no right to see or change the specs.
+A rollback is a revision that names the one that it restores, so the user who asks for it needs no
+right to see or change the specs.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 from swarmlet.cluster.state import ClusterState, Draft
+from swarmlet.manager import levels
+from swarmlet.manager.deployments import Deployments, id_of, is_resumable
 from swarmlet.manager.errors import BadRequest, Conflicting, NotFound
 from swarmlet.manager.stackcontent import Content, changes, decode, drift, encode, snapshot
 from swarmlet.model import (
@@ -22,9 +26,11 @@ from swarmlet.model import (
     DeployState,
     FleetRevision,
     FollowedStack,
+    ServiceSpec,
     StackRevision,
     Table,
 )
+from swarmlet.model.replicatedvolumes import named_mounts
 from swarmlet.model.stacks import FOLLOWED_MAX, LEASE_SECONDS, short_id
 from swarmlet.util.records import dataclass
 
@@ -40,8 +46,11 @@ BYTES_MAX: Final = 4 << 20
 REVISION_BYTES: Final = 1024
 #: Revisions that one change deletes to make room.
 EVICTED_MAX: Final = 100
+#: A larger submission is not stored.
+SUBMISSION_BYTES_MAX: Final = 160 << 10
 CHANGES_MAX: Final = 20
 MESSAGE_MAX: Final = 2000
+WARNINGS_MAX, WARNING_CHARACTERS_MAX = 20, 500
 REJECTED_MAX: Final = 16
 
 
@@ -62,12 +71,16 @@ class Activity:
         self._began = now  # the deployers have yet to find this leader
         self._heartbeats: dict[str, float] = {}
         self.reports: dict[str, Report] = {}
+        self.deployments = Deployments()
 
     def hear(self, revision: str, now: float) -> None:
         recent = {id_: at for id_, at in self._heartbeats.items() if now - at < LEASE_SECONDS}
         self._heartbeats = recent | {revision: now}
 
     def state_of(self, row: StackRevision, now: float) -> DeployState:
+        deployment = self.deployments.find(row.stack, id_of(row))
+        if is_resumable(row) or (deployment is not None and deployment.outcome is None):
+            return row.state
         heard = max(self._began, row.created_at, self._heartbeats.get(row.id, 0.0))
         return INTERRUPTED if row.state is DEPLOYING and now - heard >= LEASE_SECONDS else row.state
 
@@ -128,20 +141,54 @@ def begin(draft: Draft, activity: Activity, asked: StackRevision) -> StackRevisi
     for row in rows:
         if row.state is DEPLOYING and activity.state_of(row, now) is INTERRUPTED:
             draft.put(replace(row, state=INTERRUPTED))
+        elif row.submission:  # the next leader must not deploy it over this one
+            draft.put(replace(row, submission=b""))
     # Without any deployed revision, an atomic deployment returns to whatever it has found.
     if newest is None or newest is good or (asked.atomic and not good and not newest.atomic):
         content = snapshot(draft.state, asked.stack)
         if drift(before := _content_of(good), content) and (good is None or good.content):
             found = StackRevision(id="", stack=asked.stack, created_at=now, is_found=True)
+            found = replace(found, incomplete_jobs=_incomplete_jobs(draft.state, content))
             content = replace(content, waits=before.waits)
             good = _append(draft, rows, _deployed(found, before, content, now))
     if asked.atomic and good and not good.content:
         raise BadRequest(
             f"stack {asked.stack} is too large to be kept, so it cannot be rolled back"
         )
+    is_kept = levels.has(draft.state, levels.RELEASE_1_1)
+    if not is_kept or len(asked.submission) > SUBMISSION_BYTES_MAX:
+        asked = replace(asked, submission=b"")
     row = _append(draft, rows, replace(asked, fallback=good.number if good else 0))
     _evict(draft, asked.stack)
     return row
+
+
+def _incomplete_jobs(state: ClusterState, content: Content) -> tuple[str, ...]:
+    done = {(task.service, task.spec_version) for task in state.tasks.values() if task.completed}
+    return tuple(
+        one.spec.name
+        for one in state.services.values()
+        if one.spec.name in content.services and _is_single_run(one.spec)
+        if not one.completed_earlier and (one.id, one.spec_version) not in done
+    )
+
+
+def _is_single_run(spec: ServiceSpec) -> bool:
+    return spec.is_job and spec.schedule is None
+
+
+def completed_jobs(row: StackRevision) -> list[str]:
+    """Those that a rollback to *row* does not run again."""
+    jobs = (name for name, spec in _content_of(row).services.items() if _is_single_run(spec))
+    return sorted(set(jobs).difference(row.incomplete_jobs))
+
+
+def version_of(state: ClusterState, stack: str) -> str:
+    """A text that differs once an object of the stack has changed."""
+    content = snapshot(state, stack)
+    kinds = "services", "networks", "secrets", "configs"
+    ordered = {kind: dict(sorted(getattr(content, kind).items())) for kind in kinds}
+    return hashlib.sha256(encode(Content(**ordered))).hexdigest()[:32]
 
 
 def _excludes(running: StackRevision, asked: StackRevision) -> bool:
@@ -161,7 +208,7 @@ def _deployed(row: StackRevision, before: Content, content: Content, now: float)
     lines, data = changes(before, content), encode(content)
     if len(lines) > CHANGES_MAX:
         lines[CHANGES_MAX:] = [f"and {len(lines) - CHANGES_MAX} more"]
-    row = replace(row, state=DEPLOYED, updated_at=now, changes=tuple(lines))
+    row = replace(row, state=DEPLOYED, updated_at=now, changes=tuple(lines), submission=b"")
     if len(data) > CONTENT_BYTES_MAX:
         return replace(row, message="the stack is too large to be kept")
     return replace(row, content=data, images=content.images(), payloads=content.payloads())
@@ -185,6 +232,7 @@ def succeed(
     now: float,
     *,
     has_changed: bool,
+    is_verified: bool = True,
 ) -> int:
     """Finish *row* with what the stack is now. Return the number of the revision that has that."""
     earlier = [one for one in by_stack(draft.state)[row.stack] if one.number < row.number]
@@ -201,6 +249,8 @@ def succeed(
             name: {other: how for other, how in both[name].items() if other in content.services}
             for name in content.services.keys() & both.keys()
         }
+        if not is_verified:
+            row = replace(row, incomplete_jobs=_incomplete_jobs(draft.state, content))
         draft.put(_deployed(row, before, replace(content, waits=kept), now))
         number = row.number
     if (follow := followed(draft.state, row.stack)) and row.is_followed:
@@ -214,18 +264,58 @@ def succeed(
 def fail(draft: Draft, row: StackRevision, state: DeployState, message: str, now: float) -> int:
     """Finish *row*, and return the number of the revision that rolls it back; 0 if none does."""
     message = message[:MESSAGE_MAX]
-    draft.put(replace(row, state=state, message=message, updated_at=now))
+    draft.put(replace(row, state=state, message=message, updated_at=now, submission=b""))
     if (follow := followed(draft.state, row.stack)) and row.is_followed and state is FAILED:
-        error = f"{short_id(row.source)} has failed: {message}"
+        error = f"{message} ({short_id(row.source)} has failed)"
         draft.put(replace(_rejecting(follow, row.source), error=error, images=()))
     rows = by_stack(draft.state)[row.stack]
     if not row.atomic or row.number != rows[-1].number:
         return 0
     target = next((one for one in rows if one.number == row.fallback), None)
-    rollback = replace(
-        row, created_at=now, atomic=False, is_followed=False, fallback=0, restores=row.fallback
+    rollback = StackRevision(
+        id="",
+        stack=row.stack,
+        created_at=now,
+        by=row.by,
+        via=row.via,
+        detail=row.detail,
+        restores=row.fallback,
+        source=target.source if target else "",
+        warnings=rollback_warnings(draft.state, row.stack, row.fallback),
     )
-    return _append(draft, rows, replace(rollback, source=target.source if target else "")).number
+    return _append(draft, rows, rollback).number
+
+
+def rollback_of(state: ClusterState, row: StackRevision) -> int:
+    """The number of the revision that rolls the atomic *row* back; 0 if there is none."""
+    later = state.find(Table.STACK_REVISION, revision_id(row.stack, row.number + 1))
+    is_undone = row.atomic and row.state in (FAILED, INTERRUPTED)
+    return row.number + 1 if is_undone and later and later.restores is not None else 0
+
+
+def rollback_warnings(state: ClusterState, stack: str, number: int) -> tuple[str, ...]:
+    """What a return to revision *number* does not undo, and how to get the data of that time."""
+    rows = by_stack(state).get(stack, [])
+    then, now = (
+        _content_of(next((r for r in rows if r.number == number), None)),
+        snapshot(state, stack),
+    )
+    found = []
+    later = (name for name, spec in now.services.items() if spec != then.services.get(name))
+    if number and (jobs := sorted(name for name in later if _is_single_run(now.services[name]))):
+        found.append(
+            f"Migrations are not undone: what {', '.join(jobs)} did to the data stays, and jobs "
+            f"that had completed for revision {number} are not run again."
+        )
+    if saved := next((row for row in rows if row.number > number and row.backup), None):
+        mounts = (one for spec in then.services.values() for one in named_mounts(spec.task))
+        volumes = sorted(
+            {one.source for one in mounts if not one.read_only and "{{" not in one.source}
+        )
+        command = f"swarmlet backup restore-volume --id {saved.backup}"
+        found.append(f"Backup {saved.backup} has the data from before revision {saved.number}.")
+        found += (f"To restore it: {command} {one} --as {one}-restored" for one in volumes)
+    return tuple(found[:WARNINGS_MAX])
 
 
 def rollback_target(state: ClusterState, stack: str, number: int) -> StackRevision:
@@ -248,6 +338,7 @@ def roll_back(draft: Draft, activity: Activity, asked: StackRevision, number: in
     """Begin *asked* as a rollback to what rollback_target() finds. Raises ControlError."""
     target = rollback_target(draft.state, asked.stack, number)
     stack, number = asked.stack, target.number
+    asked = replace(asked, warnings=rollback_warnings(draft.state, stack, number))
     row = begin(draft, activity, replace(asked, restores=number, source=target.source))
     if (follow := followed(draft.state, stack)) and follow.revision != number:
         if follow.applied and follow.applied != target.source:  # or it would be deployed again
@@ -299,7 +390,12 @@ def _size(state: ClusterState, rows: Sequence[StackRevision]) -> int:
     ids = {id_ for row in rows for id_ in row.payloads}
     payloads = (state.find(Table.SECRET, id_) or state.find(Table.CONFIG, id_) for id_ in ids)
     removed = sum(len(one.data) for one in payloads if one is not None and one.removed)
-    return removed + sum(REVISION_BYTES + len(row.content) + len(row.message) for row in rows)
+    return removed + sum(REVISION_BYTES + len(row.content) + _text_size(row) for row in rows)
+
+
+def _text_size(row: StackRevision) -> int:
+    logs = (line for task in row.failed_tasks for line in task.log)
+    return sum(map(len, (row.message, *row.warnings, *logs)))
 
 
 def with_images(state: ClusterState) -> Iterator[StackRevision]:
@@ -336,7 +432,13 @@ def of_removed_stacks(state: ClusterState) -> list[StackRevision]:
         row.spec for table in (Table.SERVICE, Table.NETWORK) for row in state.rows(table).values()
     )
     there = {*(spec.labels.get(NAMESPACE) for spec in specs), *state.rows(Table.FOLLOWED_STACK)}
-    gone = (rows for stack, rows in stacks.items() if stack not in there and rows[-1].images)
+
+    def had_objects(row: StackRevision) -> bool:
+        """A first deployment that was rolled back has none, and its failure is to be kept."""
+        is_plain = not row.atomic and row.restores is None
+        return bool(row.images) or (is_plain and row.state in (FAILED, INTERRUPTED))
+
+    gone = (rows for stack, rows in stacks.items() if stack not in there and had_objects(rows[-1]))
     return [row for rows in gone for row in rows]
 
 
@@ -367,10 +469,8 @@ def drift_of(state: ClusterState, row: FollowedStack) -> list[str]:
 
 
 def with_work(state: ClusterState, activity: Activity, now: float) -> set[str]:
-    """The stacks for which the leader's process is needed."""
+    """The stacks that are followed, or whose interrupted atomic deployment is to be ended."""
     newest = (rows[-1] for rows in by_stack(state).values() if rows[-1].state is DEPLOYING)
     return {*state.rows(Table.FOLLOWED_STACK)} | {
-        row.stack
-        for row in newest
-        if row.restores is not None or (row.atomic and activity.state_of(row, now) is INTERRUPTED)
+        row.stack for row in newest if row.atomic and activity.state_of(row, now) is INTERRUPTED
     }

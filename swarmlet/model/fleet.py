@@ -28,6 +28,8 @@ FOLDER, PROCESS_SOCKET, TUNNEL_SOCKET = "fleet", "process.sock", "tunnel.sock"
 CONDITIONS_MAX, TEXT_CHARACTERS_MAX = 10, 200
 #: Of the reason why a site has refused a stack, which ends with what to do about it.
 MESSAGE_CHARACTERS_MAX = 800
+#: Of one stack in a report: the characters about its failed tasks, and its revision's warnings.
+EVIDENCE_MAX, WARNINGS_MAX = 1500, 5
 SEVERITIES: Final = "note", "warning", "critical"
 #: The kind of source of a stack that a site has from its hub, and the words of its one error that
 #: does not count as a failure.
@@ -42,6 +44,7 @@ UPGRADE: Final = "swarmlet"
 #: Together they fit into the settings of a followed stack.
 PROJECT_CHARACTERS_MAX, VARIABLES_CHARACTERS_MAX = 96 << 10, 16 << 10
 STACK_STATES: Final = "deploying", "deployed", "unhealthy", "failed"
+ORDER_ID: Final = re.compile(r"([0-9]{1,19}\.){2}[0-9]{1,19}")
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
 _LABEL: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]{0,62}")
 _TOKEN_PREFIX: Final = "SWLFLEET-1-"
@@ -87,7 +90,7 @@ def order_id(revision: int, serial: int, variables_serial: int) -> str:
 
 def parse_order_id(text: str) -> tuple[int, ...]:
     """Return the arguments of order_id(). Raises SpecError."""
-    if not re.fullmatch(r"([0-9]{1,19}\.){2}[0-9]{1,19}", text):
+    if not ORDER_ID.fullmatch(text):
         raise SpecError("ID", "is not that of an order")
     return tuple(map(int, text.split(".")))
 
@@ -201,6 +204,8 @@ def _read_stack(fields: Fields) -> dict[str, Any]:
         "Serial": serial,
         "State": state if state in STACK_STATES else "deploying",
         "Message": _plain(fields.text("Message"), MESSAGE_CHARACTERS_MAX),
+        "Evidence": "\n".join(map(_plain, fields.text("Evidence")[:EVIDENCE_MAX].splitlines())),
+        "Warnings": [_plain(text, 300) for text in fields.texts("Warnings")[:WARNINGS_MAX]],
     }
 
 

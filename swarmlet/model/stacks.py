@@ -3,20 +3,28 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
-from typing import Final
+from typing import Any, Final
 lazy from zoneinfo import ZoneInfo
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.model.fleet import check_order
 from swarmlet.model.gitsource import check_git
 
-#: Seconds between two heartbeats of a deployment, and without one until it counts as interrupted.
+#: Seconds between two heartbeats of a client of 1.0.0 that deploys a stack by itself, and without
+#: one until its deployment counts as interrupted.
 HEARTBEAT_SECONDS: Final = 3.0
 LEASE_SECONDS: Final = 20.0
 #: The default time for a deployment's services to converge before it is rolled back.
 TIMEOUT_SECONDS: Final = 600.0
+#: Of the JSON that a caller submits.
+SUBMISSION_BYTES_MAX: Final = 96 << 20
+#: The failed tasks of which a revision keeps the exit code and the last lines.
+FAILED_TASKS_MAX: Final = 5
+#: Why a deployment is to end early. Each completes "the deployment was".
+CANCELLED, REPLACED, REMOVED = "cancelled", "replaced by the next one", "ended by `stack rm`"
+CHANGED_SINCE_PLAN: Final = "has changed since that plan was made, so nothing was deployed"
 FOLLOWED_MAX: Final = 32
 SETTINGS_BYTES_MAX: Final = 128 << 10
 #: For each kind of source, what checks its settings and its credentials.
@@ -38,6 +46,15 @@ def short_id(source: str) -> str:
     if order := re.fullmatch(r"([0-9]+)\.[0-9]+\.[0-9]+", source):
         return f"fleet revision {order[1]}"
     return source[:12] if re.fullmatch("[0-9a-f]{40,64}", source) else source
+
+
+def failed_task_lines(tasks: Iterable[Mapping[str, Any]]) -> Iterator[str]:
+    """The `FailedTasks` of a revision, as people read them."""
+    for task in tasks:
+        where = f" on {task['Node']}" if task["Node"] else ""
+        code = task["ExitCode"]
+        yield f"{task['Name']}{where}: {task['Error'] if code is None else f'exit code {code}'}"
+        yield from (f"  | {line}" for line in task["Log"])
 
 
 def parse_window(text: str) -> tuple[int, int]:

@@ -54,6 +54,8 @@ class Caller:
 
 
 ANONYMOUS: Final = Caller("", None, Via.ANONYMOUS)
+#: With the leader's token in it, a call counts as one of the author of that deployment.
+DEPLOYMENT_HEADER: Final = "swarmlet-deployment"
 
 
 def check_name(name: str) -> str:

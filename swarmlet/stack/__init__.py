@@ -6,8 +6,9 @@ From a file to running services
        services as the API takes them, with Docker's labels (labels.py, origins.py, sidecars.py).
     3. survey.py reads the swarm's objects and the volumes of its nodes (volumes.py), and plan.py
        finds the changes.
-    4. apply.py has the leader check them all (checks.py), and then makes them. revisions.py records
-       that as a revision of the stack, and waiting.py waits until convergence.py is content.
+    4. submitting.py hands it to the leader (submission.py), and follows the progress.
+    5. The leader's process runs deployer.py. apply.py has all changes checked (checks.py) and makes
+       them, waiting.py waits until convergence.py is content, and revisions.py records the end.
 
 renames.py finds services that have only changed their names.
 

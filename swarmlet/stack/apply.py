@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import copy
 import secrets
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Protocol
 
-from swarmlet.client.sync import Client, Refused
+from swarmlet.client.sync import Client, ClientError, Refused
 from swarmlet.docker.wellknown import is_api_socket
 from swarmlet.stack.checks import (
     DeployError,
@@ -38,9 +39,10 @@ from swarmlet.stack.plan import (
     service_update,
 )
 from swarmlet.stack.renames import predecessors, refusal_text
-from swarmlet.stack.revisions import Recording
 from swarmlet.stack.sidecars import all_containers, given_id, mounts, references
 from swarmlet.stack.survey import Note, has_content, look_around, plan_changes
+from swarmlet.stack.waiting import is_temporary
+from swarmlet.util.errorcodes import NAME_TAKEN, PORT_TAKEN
 from swarmlet.util.records import dataclass
 
 if TYPE_CHECKING:
@@ -51,10 +53,7 @@ COMPLETED = "service_completed_successfully"
 WAITED = ("service_healthy", COMPLETED)
 PAUSED = ("paused", "rollback_paused")
 IN_PART = "The deployment is not finished; deploy it again to continue."
-#: What the daemon says of a port that another service has.
-PORT_TAKEN = "is already published by service"
-#: And of what another client has created since we looked.
-NAME_TAKEN = "already exists"
+PUBLISHED = "is already published by service"
 TRIES_MAX = 5
 #: Characters of a digest that are shown: `sha256:` and twelve digits.
 SHORT_DIGEST = 19
@@ -86,12 +85,13 @@ class Hooks:
     note: Note = lambda _: None
     #: Gets each change when it has been made.
     changed: Callable[[Change], None] = lambda _: None
-    #: Builds the image of a `build:` section. If its second argument is true, it tags nothing and
-    #: returns the digest that the image would have. Without it, existing images are used.
-    build: Callable[[dict[str, Any], bool], str] | None = None
+    #: May raise, to stop the deployment.
+    before_change: Callable[[], None] = lambda: None
+    #: For a plan: returns the digest that the image of a `build:` section would have.
+    trial_build: Callable[[dict[str, Any]], str] | None = None
     #: Returns the headers with the registry login for an image.
     auth_headers: Callable[[str], dict[str, str]] = lambda _: {}
-    #: Without it the deployment waits for nothing, not even for `depends_on`.
+    #: Gets the services that are to converge.
     waiter: Waiter | None = None
 
 
@@ -104,13 +104,20 @@ class Plan:
     notes: list[str]
     #: Why the deployment would be refused; empty if it would not.
     faults: list[str]
+    #: Each image with the digest that it has now.
+    images: Mapping[str, str] = frozendict()
+
+
+def built_images(stack: Stack) -> list[str]:
+    return [tagged(one) for build in stack.builds.values() for one in build["names"]]
 
 
 class Deployment:
-    """Takes the result of survey(). Call plan(), or prepare() and then run().
+    """Takes the result of survey(). Call plan(), or prepare() and then apply().
 
-    *resolve_image* says when registries are asked for newer images: always, changed or never.
-    *start_empty* are the volumes without whose files its services may start.
+    The options are those of a Submission. Without *waits* it waits for nothing, not even for
+    `depends_on`. *completed* makes it a rollback: those jobs are neither run again nor waited
+    for, and a service that fails does not stop the others.
     """
 
     def __init__(
@@ -122,15 +129,21 @@ class Deployment:
         *,
         resolve_image: str = "always",
         start_empty: Collection[str] = (),
+        built: Mapping[str, str] | None = None,
+        waits: bool = True,
+        completed: Collection[str] | None = None,
     ) -> None:
         self._client = client
         self._stack = stack
         self._changes = {(change.kind, change.name): change for change in changes}
         self._hooks = hooks
         self._resolve_image = resolve_image
-        self._built = {tagged(one) for build in stack.builds.values() for one in build["names"]}
+        self._built = dict.fromkeys(built_images(stack), "") if built is None else built
+        self._waits = waits
+        self._completed = completed
+        self._errors: list[str] = []  # those after which a rollback has gone on
+        self._pinned: dict[str, str] = {}
         self._has_changed = False
-        self._recording = Recording(client, stack.name)
         self._warned: set[str] = set()
         #: The services whose tasks this deployment has created or updated.
         self._touched: set[str] = set()
@@ -150,33 +163,33 @@ class Deployment:
             if lines := self._new_images.get(change.name) if change.kind == "service" else None:
                 changes[index] = replace(change, verb=UPDATE, lines=[*change.lines, *lines])
         notes = dict.fromkeys([*self.bindings(), *self._foreseen, *self._grants()])
-        return Plan([change for change in changes if change.verb != KEEP], list(notes), faults)
+        changes = [change for change in changes if change.verb != KEEP]
+        return Plan(changes, list(notes), faults, self._pinned)
 
-    def prepare(self) -> None:
-        """Build the images, and check all that can be checked. Raises DeployError."""
-        if self._hooks.build:
-            for document in self._stack.builds.values():
-                self._hooks.build(document, False)
-        if faults := self._check({}):
+    def prepare(self, *, is_resumed: bool = False) -> None:
+        """Check all that can be checked. Raises DeployError.
+
+        One that *is_resumed* has passed that, and the services that it has changed since may have
+        written files. It only learns what it needs of the answers.
+        """
+        faults = self._check({})
+        if faults and not is_resumed:
             raise DeployError("\n".join([*faults, "Nothing was deployed."]))
 
-    def run(self, *, is_last: bool = True, recording: Recording | None = None) -> bool:
-        """Make the changes as a revision, and return whether there were any. Raises ClientError.
+    @property
+    def will_change(self) -> bool:
+        """As far as the check has shown."""
+        return bool(self._new_images) or any(one.verb != KEEP for one in self._changes.values())
 
-        *is_last*: the caller deploys no other stack after this one.
-        """
-        recording = self._recording = recording or self._recording
-        is_same = all(change.verb == KEEP for change in self._changes.values())
-        try:
-            recording.begin(will_change=not is_same or bool(self._new_images))
-            has_changed = self._make_changes(is_last=is_last)
-        except BaseException as exc:
-            recording.fail(exc)
-            raise
-        recording.succeed(self._stack.waits, has_changed=self._has_changed)
-        return has_changed
+    def with_digests(self) -> Stack:
+        """The stack with the images that the check has found."""
+        services = copy.deepcopy(dict(self._stack.services))
+        for container in (one for spec in services.values() for one in all_containers(spec)):
+            container["Image"] = self._pinned.get(container["Image"], container["Image"])
+        return replace(self._stack, services=services)
 
-    def _make_changes(self, *, is_last: bool) -> bool:
+    def apply(self) -> None:
+        """Make the changes. Raises ClientError."""
         self._warn(self._grants())
         for name, document in self._stack.networks.items():
             self._put("network", name, partial(self._create_network, name, document))
@@ -185,28 +198,50 @@ class Deployment:
                 try:
                     self._put(kind, name, partial(self._put_payload, kind, name, document))
                 except Refused as exc:  # it is empty, or too long
+                    if is_temporary(exc):
+                        raise
                     raise DeployError(f"{kind} {name}: {exc}") from None
         for name in in_order(self._stack.waits):
             self._wait_for_dependencies(name)
-            self._prune_predecessors(name)
-            try:
-                self._put("service", name, partial(self._put_with_ports, name))
-            except Refused as exc:  # for what only the swarm knows, such as a port that is taken
-                later = "; what came before it is deployed" if self._has_changed else ""
-                raise DeployError(f"service {name}: {exc}{later}") from None
-            if name not in self._touched:
-                self._add_unchanged(name)
+            with self._going_on():
+                self._deploy_service(name)
         gone = [change for change in self._changes.values() if change.verb == REMOVE]
         for change in gone:
             if change.kind == "service":
-                self._remove(change)
+                with self._going_on():
+                    self._remove(change)
         # Tasks that an update replaces have the old secrets and networks until it is through.
         rest = [change for change in gone if change.kind != "service"]
-        if self._hooks.waiter:
-            self._hooks.waiter.wait_for_all(is_last=is_last and not rest)
+        if self._hooks.waiter and self._waits:
+            with self._going_on():
+                self._hooks.waiter.wait_for_all(is_last=not rest)
+        if self._errors:
+            raise DeployError("\n".join(self._errors))
         for change in rest:
             self._remove(change)
-        return self._has_changed or bool(gone)
+
+    @contextmanager
+    def _going_on(self) -> Iterator[None]:
+        """A rollback notes the block's failure, and goes on with the other services."""
+        try:
+            yield
+        except ClientError as exc:
+            if self._completed is None or is_temporary(exc):
+                raise
+            self._errors.append(str(exc))
+
+    def _deploy_service(self, name: str) -> None:
+        self._prune_predecessors(name)
+        try:
+            self._put("service", name, partial(self._put_with_ports, name))
+        except Refused as exc:  # for what only the swarm knows, such as a port that is taken
+            if is_temporary(exc):
+                raise
+            is_partial = self._has_changed and self._completed is None
+            later = "; what came before it is deployed" if is_partial else ""
+            raise DeployError(f"service {name}: {exc}{later}") from None
+        if name not in self._touched:
+            self._add_unchanged(name)
 
     def _check(self, unbuilt: Mapping[str, str]) -> list[str]:
         """Return the faults. *unbuilt* has the digest that each image would be built with."""
@@ -215,6 +250,7 @@ class Deployment:
             if change.kind != "service":
                 faults += faults_beside_services(self._client, self._stack, change)
         present = look_around(self._client, brief=True)
+        faults += self._overtaken_payloads(present)
         services = (one for one in self._changes.values() if one.kind == "service")
         changing = [one.name for one in services if one.verb in (UPDATE, REMOVE)]
         publishers: dict[int, dict[str, Any]] = {}  # the endpoints of earlier services, by port
@@ -230,8 +266,16 @@ class Deployment:
                 publishers[number][name] = spec["EndpointSpec"]
             for other, endpoint in earlier.items():
                 for port in shared_ports(spec, endpoint)[:1]:
-                    faults.append(f"service {name}: {port} {PORT_TAKEN} {other} of the same file")
+                    faults.append(f"service {name}: {port} {PUBLISHED} {other} of the same file")
         return faults or self._check_data(present)
+
+    def _overtaken_payloads(self, present: Present) -> Iterator[str]:
+        """Another client may have taken the name of a secret or config since the survey."""
+        for kind in ("secret", "config"):
+            for name, document in getattr(self._stack, f"{kind}s").items():
+                row = getattr(present, kind).get(name)
+                if row and not has_content(self._client, kind, row, document):
+                    yield f"{kind} {name} has just been created with other content; deploy again"
 
     def _check_data(self, present: Present) -> list[str]:
         """The services are checked together, because those that share a volume need one node."""
@@ -283,6 +327,7 @@ class Deployment:
         }
         answer = ask_leader(self._client, "service", body, query=query, headers=headers) or {}
         self._foreseen += answer.get("Warnings") or ()
+        self._pinned |= answer.get("Images", {})
         self._replicated[name] = answer.get("Replicated") or []
         for old, new in zip(had, asked, strict=False):
             tag, _, digest = old.partition("@")
@@ -295,7 +340,7 @@ class Deployment:
 
     def _try_builds(self) -> dict[str, str]:
         """Return the digest that each image would get. Those of new services are not built."""
-        if (build := self._hooks.build) is None:
+        if (build := self._hooks.trial_build) is None:
             return {}
         running = [
             container["Image"]
@@ -307,7 +352,7 @@ class Deployment:
         for document in self._stack.builds.values():
             names = [tagged(name) for name in document["names"]]
             runs = any(is_same_image(name, image) for name in names for image in running)
-            digests |= dict.fromkeys(names, build(document, True) if runs else "")
+            digests |= dict.fromkeys(names, build(document) if runs else "")
         return digests
 
     def bindings(self) -> Iterator[str]:
@@ -346,17 +391,17 @@ class Deployment:
 
     def _tell(self, change: Change) -> None:
         self._has_changed = True
-        self._recording.begin()  # a tag may have moved since the check
         self._hooks.changed(change)
 
     def _put(self, kind: str, name: str, make_change: Callable[[], None]) -> None:
         """If another deployment was faster, go on from what it has left."""
-        self._recording.check()
+        if self._changes[kind, name].verb != KEEP:
+            self._hooks.before_change()
         for _ in range(TRIES_MAX - 1):
             try:
                 return make_change()
             except Refused as exc:
-                if not (exc.is_overtaken or NAME_TAKEN in str(exc)):
+                if not (exc.is_overtaken or exc.code == NAME_TAKEN):
                     raise
             self._plan_again(kind, name)
         return make_change()
@@ -406,7 +451,7 @@ class Deployment:
         try:
             self._put_service(name)
         except Refused as exc:
-            if PORT_TAKEN not in str(exc):
+            if exc.code != PORT_TAKEN:
                 raise
             spec, keys = self._stack.services[name], []
             for row in self._client.get("/services"):
@@ -415,7 +460,7 @@ class Deployment:
                     change = self._changes.get(("service", other))
                     if change is None or change.verb != REMOVE:
                         advice = "choose another port or remove that one"
-                        text = f"{ports[0]} {PORT_TAKEN} {other}; {advice}"
+                        text = f"{ports[0]} {PUBLISHED} {other}; {advice}"
                         raise Refused(exc.status, text) from None
                     keys.append(("service", other))
             for key in keys:
@@ -437,6 +482,7 @@ class Deployment:
         # Files that earlier services have written since the check must not stop it halfway, and a
         # rollback, which has no check, is never refused.
         query["checkData"] = "false"
+        query["completed"] = name in (self._completed or ()) or None
         if change.verb == CREATE:
             answer = client.call("POST", "/services/create", spec, query=query, headers=headers)
             self._add_fresh(answer["ID"], name)
@@ -483,23 +529,20 @@ class Deployment:
         resolves = resolve == "always" or (bool(built) and is_ours)
         return resolves, {"queryRegistry": "false" if is_ours else None}, headers
 
-    def _pin(self, containers: Iterable[dict[str, Any]]) -> bool:
+    def _pin(self, containers: Collection[dict[str, Any]]) -> bool:
         """Name images that were just built by their digests; return whether all could be.
 
         The daemon asks registries for all images of a service or for none, but never for these.
         """
-        if not self._hooks.build:  # another node may have built a newer one
+        if not all(self._built[container["Image"]] for container in containers):
             return False
         for container in containers:
-            found = self._client.get(f"/images/{container['Image']}/json")
-            # With a digest the daemon shortens docker.io/me/app, which then differs from the file.
-            if container["Image"] not in found["RepoTags"]:
-                return False
-            container["Image"] += f"@{found['Descriptor']['digest']}"
+            container["Image"] += f"@{self._built[container['Image']]}"
         return True
 
     def _has_tasks(self, name: str) -> bool:
-        return bool(self._stack.services[name]["Mode"] != {"Replicated": {"Replicas": 0}})
+        is_empty = self._stack.services[name]["Mode"] == {"Replicated": {"Replicas": 0}}
+        return not is_empty and name not in (self._completed or ())
 
     def _add_fresh(self, id_: str, name: str) -> None:
         """Have a service watched with all its failures."""
@@ -508,7 +551,7 @@ class Deployment:
 
     def _watch(self, id_: str, name: str, *, fresh: bool) -> None:
         self._touched.add(name)
-        if self._hooks.waiter:
+        if self._hooks.waiter and name not in (self._completed or ()):
             self._hooks.waiter.add(id_, name, fresh=fresh)
 
     def _add_unchanged(self, name: str) -> None:
@@ -529,15 +572,16 @@ class Deployment:
 
         It does so even if its file is the same, since its image may be another.
         """
-        if (waiter := self._hooks.waiter) is None:
+        if (waiter := self._hooks.waiter) is None or not self._waits:
             return
         waited = WAITED if self._changes["service", name].verb == CREATE else (COMPLETED,)
         for other, how in self._stack.waits[name].items():
             if how in waited and other in waiter.names:
-                waiter.wait_for_dependency(other)
+                with self._going_on():
+                    waiter.wait_for_dependency(other)
 
     def _remove(self, change: Change) -> None:
-        self._recording.check()
+        self._hooks.before_change()
         # What an update under way has replaced stays, so that there is a way back after its end.
         query = {"ifUnused": True} if change.kind in ("secret", "config") else {}
         try:

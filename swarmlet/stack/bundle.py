@@ -18,7 +18,7 @@ from swarmlet.stack.checks import DeployError
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.labels import first_name, latest
 from swarmlet.stack.plan import named, renamed, stack_of
-from swarmlet.stack.revisions import PATH
+from swarmlet.stack.revisions import PATH, wait_for_revision
 from swarmlet.stack.serialization import dump_stack, load_stack
 from swarmlet.stack.sidecars import references
 from swarmlet.stack.survey import look_around
@@ -64,6 +64,7 @@ def read_head(document: Any) -> Head:
 def for_another_swarm(client: Client, name: str) -> Head:
     """The stack's newest revision, with its configs and without its secrets. Raises ClientError."""
     newest = client.get(f"{PATH}/{name}")["Revisions"][-1:]
+    newest = [wait_for_revision(client, name, row["Number"]) for row in newest]
     if not newest or not newest[0]["Restorable"]:
         raise DeployError(
             f"stack {name} is not at a deployed revision; see `swarmlet stack history {name}`"

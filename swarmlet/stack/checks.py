@@ -8,13 +8,16 @@ from typing import Any
 from swarmlet.client.sync import Client, ClientError, Refused
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.plan import CREATE, UPDATE, Change
-
-#: How a leader of the last release answers. The deployment then finds its faults as it goes.
-UNKNOWN_CALL = "page not found"
+from swarmlet.util.errorcodes import UNKNOWN_ROUTE
 
 
 class DeployError(ClientError):
     """A stack cannot be deployed. The message has one line for each reason."""
+
+
+def is_unknown_call(error: Refused) -> bool:
+    """Whether the leader runs 1.0.0, which lacks the route."""
+    return error.code == UNKNOWN_ROUTE
 
 
 def ask_leader(client: Client, kind: str, body: Any, **options: Any) -> Any:
@@ -22,7 +25,7 @@ def ask_leader(client: Client, kind: str, body: Any, **options: Any) -> Any:
     try:
         return client.call("POST", f"/swarmlet/check/{kind}", body, **options)
     except Refused as exc:
-        if exc.status == 404 and UNKNOWN_CALL in str(exc):
+        if is_unknown_call(exc):
             return None
         raise
 

@@ -72,7 +72,8 @@ class Convergence:
 
     *old_failures* counts what had failed before the change (count_failures); *wants_rollback*
     says that going back is what was asked for, and no failure. *unchanged_at* is the time of day
-    at which a deployment found nothing to change in the service.
+    at which a deployment found nothing to change in the service. Unless it *advises*, an error has
+    only the cause: a rollback may have changed or removed the service when that is read.
     """
 
     def __init__(
@@ -82,7 +83,9 @@ class Convergence:
         old_failures: Mapping[str, int] | None = None,
         wants_rollback: bool = False,
         unchanged_at: float | None = None,
+        advises: bool = True,
     ) -> None:
+        self._advises = advises
         self._unchanged_at = unchanged_at
         self._name = name
         self._failures = 0
@@ -225,6 +228,8 @@ class Convergence:
         """A job is over when a task has ended well in each of its places."""
         if schedule := (service["Spec"].get("Swarmlet") or {}).get("Schedule"):
             return Look((Line("job", f"runs by its schedule: {schedule['Cron']}"),), done=True)
+        if (service.get("JobStatus") or {}).get("CompletedEarlier"):
+            return Look((Line("job", "complete"),), done=True)
         lost = {node["ID"] for node in nodes if node["Status"]["State"] == "down"}
         lost |= {node["ID"] for node in nodes if node["Spec"]["Availability"] == "drain"}
         places: dict[str, Document] = {}
@@ -337,6 +342,8 @@ class Convergence:
         slot = place_of(last)[:SHORT_ID]
         times = "failed" if count == 1 else f"failed {count} times"
         why = _one_line(_why(last) or last["Status"].get("Message", ""))
+        if not self._advises:
+            return f"{self._name}.{slot} {times}: {why}"
         after = (
             "Its restart policy does not start it again"
             if for_good

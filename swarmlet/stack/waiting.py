@@ -53,13 +53,18 @@ class Watcher:
     unless the swarm has given it up: it may fail because one before it does not run yet.
     """
 
-    def __init__(self, client: Client, *, wants_all: bool = False, timeout: float = 0.0) -> None:
+    def __init__(
+        self, client: Client, *, wants_all: bool = False, timeout: float = 0.0, advises: bool = True
+    ) -> None:
         """*wants_all*: a replica that waits for its node is a failure, once the others run.
 
         *timeout*: seconds for all waits together, from the first one on; 0 sets no limit.
+        *advises*: an error also says how to look at the service and to correct it.
         """
         self._client = client
-        self._wants_all = wants_all
+        self._wants_all, self._advises = wants_all, advises
+        #: The IDs of the services that have not converged.
+        self.failed: list[str] = []
         self._unchanged: set[str] = set()
         self._timeout = timeout
         self._began: float | None = None
@@ -79,14 +84,16 @@ class Watcher:
         """*fresh*: its tasks are new, so every failure counts; else earlier ones are forgiven."""
         self._ids[name] = id_
         if fresh:
-            self._convergences[name] = Convergence(name, wants_rollback=wants_rollback)
+            self._convergences[name] = Convergence(
+                name, wants_rollback=wants_rollback, advises=self._advises
+            )
 
     def add_unchanged(self, id_: str, name: str, *, wants_rollback: bool) -> None:
         """Add a service that was not touched: the time that its tasks have run already counts."""
         self._ids[name] = id_
         self._unchanged.add(name)
         self._convergences[name] = Convergence(
-            name, wants_rollback=wants_rollback, unchanged_at=time.time()
+            name, wants_rollback=wants_rollback, unchanged_at=time.time(), advises=self._advises
         )
 
     def forget_if_settled(self, name: str) -> bool:
@@ -120,9 +127,21 @@ class Watcher:
                         raise NotConverged(_too_late(name, look, self._timeout))
                     self._retries.pause(min(IDLE_SECONDS, look.due_in))
                     look = self._look(name)
+        except NotConverged:
+            self.failed.append(self._ids[name])
+            raise
         finally:
             del self._ids[name]
             self._convergences.pop(name, None)
+
+    def troubles(self) -> list[str]:
+        """What the latest look has found wrong with the services that have not converged yet."""
+        return [
+            f"service {name} has not converged ({look.error or errors[0]})"
+            for name, look in self._looks.items()
+            if not look.done
+            if (errors := [line.text for line in look.lines if line.is_error]) or look.error
+        ]
 
     def wait_for_dependency(self, name: str) -> None:
         if not self.forget_if_settled(name):
@@ -152,7 +171,9 @@ class Watcher:
                 continue
             service, tasks, waiting = found[id_]
             if name not in self._convergences:
-                self._convergences[name] = Convergence(name, old_failures=count_failures(tasks))
+                self._convergences[name] = Convergence(
+                    name, old_failures=count_failures(tasks), advises=self._advises
+                )
             if name in self._queued:
                 self._convergences[name].forgive(tasks)
             look = self._convergences[name].step(service, tasks, nodes, now, waiting)
@@ -206,8 +227,8 @@ def _tasks_of(client: Client, ids: list[str], filters: dict[str, Any]) -> dict[s
 class Retries:
     """Bears with a cluster that has no leader for a moment, and leaves a busy one its time."""
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    def __init__(self, client: Client, kinds: tuple[str, ...] = WATCHED_KINDS) -> None:
+        self._client, self._kinds = client, kinds
         self._since: float | None = None
         self._asked_at = time.monotonic()
         self._cursor: str | None = ""  # None: the leader has no watch
@@ -220,7 +241,7 @@ class Retries:
         if wait <= 0 or self._cursor is None:
             return
         try:
-            query = {"kind": WATCHED_KINDS, "since": self._cursor, "wait": wait}
+            query = {"kind": self._kinds, "since": self._cursor, "wait": wait}
             self._cursor = self._client.get("/swarmlet/watch", **query)["Cursor"]
         except ClientError as exc:  # the next question says what is wrong
             if isinstance(exc, Refused) and exc.status == 404:

@@ -6,6 +6,7 @@ import copy
 import dataclasses
 import json
 import random
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -13,12 +14,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.cli.deployment import ShownDeployment, StackWatcher
+from swarmlet.cli.deployment import ShownDeployment, _Progress
 from swarmlet.client.sync import Client
 from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
+from swarmlet.manager.errors import NotFound
 from swarmlet.model import Config, Service, ServiceId, ServiceSpec, UpdatePhase, UpdateStatus
+from swarmlet.stack.convergence import Convergence, Line, Look
 from swarmlet.stack.labels import OWN_ROUTES
 from swarmlet.stack.origins import ORIGINS
 from tests.addons.ingress.pairs import pair
@@ -131,9 +134,14 @@ def test_rm_goes_on_after_a_refusal(shell: Shell) -> None:
 
 def test_rm_succeeds_if_another_client_removes_the_same(shell, monkeypatch):
     deploy(shell, "{services: {web: {image: a}}, configs: {page: {content: a}}}")
-    delete = Client.delete
-    monkeypatch.setattr(Client, "delete", lambda *what: (delete(*what), delete(*what)))
-    assert shell.type("swarmlet stack rm shop") == (0, "", "")
+    remove = shell.fake.cluster.remove_service
+
+    async def too_late(id_):
+        await remove(id_)
+        raise NotFound("service", id_)
+
+    monkeypatch.setattr(shell.fake.cluster, "remove_service", too_late)
+    assert shell.type("swarmlet stack rm shop")[::2] == (0, "")
     assert names(shell, "service") == names(shell, "config") == []
 
 
@@ -207,18 +215,49 @@ def test_the_plan_says_that_the_socket_grants_root(shell: Shell) -> None:
     assert "grants it root" in deploy(shell, text, "--plan shop")[2]
 
 
-def interrupt(_: object, __: object) -> None:
+def interrupt(*_: object) -> None:
     raise KeyboardInterrupt
 
 
-def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def ctrl_c(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], None]]:
+    """From that call on, no service converges, and each command gets Ctrl-C when it shows that."""
+    show, ended = _Progress.show, threading.Event()
+    waiting = Look((Line("overall progress", "0 out of 1 tasks"),), due_in=0)
+
+    def show_once(progress: _Progress, event: Any) -> None:
+        show(progress, event)
+        if "Lines" in event:
+            raise KeyboardInterrupt
+
+    def lead() -> None:
+        while not ended.wait(0.01):
+            shell.run_deployments()
+
+    leaders = [threading.Thread(target=lead) for _ in range(3)]
+
+    def begin() -> None:
+        shell.runs_deployments = False
+        done = Look((), done=True)
+        monkeypatch.setattr(Convergence, "step", lambda *_: done if ended.is_set() else waiting)
+        monkeypatch.setattr(_Progress, "show", show_once)
+        for one in leaders:
+            one.start()
+
+    yield begin
+    ended.set()
+    for one in leaders:
+        one.join()
+
+
+def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, ctrl_c: Callable[[], None]) -> None:
     for stack in ("shop", "other"):
         deploy(shell, "services: {old: {image: a}}", f"-d {stack}")
-    monkeypatch.setattr("swarmlet.stack.waiting.Retries.ask", interrupt)
+    ctrl_c()
     code, _, said = deploy(shell, WAITING, "--prune shop")
     assert (code, "deploy it again" in said) == (130, True)
     assert names(shell, "service") == ["other_old", "shop_db", "shop_old"]
-    assert shell.type("swarmlet stack rm shop other")[0] == 0  # only the wait was left
+    assert shell.type("swarmlet stack rm shop other")[0] == 0
     assert names(shell, "service") == []
     assert deploy(shell, "{services: {a: {image: a, networks: [n]}}, networks: {n: {}}}")[0] == 0
     code, _, said = deploy(shell, "services: {b: {image: a}}", "--prune shop")
@@ -228,10 +267,17 @@ def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, monkeypatch: pytest.Monk
     assert [shell.type("swarmlet apply -f a.yaml")[0] for _ in range(2)] == [130, 130]
 
 
-def test_ctrl_c_in_the_last_wait_ends_with_0(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("swarmlet.stack.waiting.Retries.ask", interrupt)
-    code, out, _ = deploy(shell, "services: {a: {image: a}, b: {image: a}, c: {image: a}}", "shop")
+def test_ctrl_c_in_the_last_wait_ends_with_0(
+    shell: Shell, ctrl_c: Callable[[], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ctrl_c()
+    text = "services: {a: {image: a}, b: {image: a}, c: {image: a}}"
+    code, out, _ = deploy(shell, text, "shop")
     assert (code, out.count("continuing in background")) == (0, 1)
+    assert "deploying" in shell.type("swarmlet stack history shop")[1]
+    assert shell.type("swarmlet stack rm shop")[0] == 0
+    deploy(shell, text)
+    monkeypatch.setattr("swarmlet.stack.waiting.Retries.ask", interrupt)
     code, out, _ = shell.type("swarmlet service rm shop_a shop_c")
     assert (code, out.count("continuing in background")) == (0, 1)
     assert shell.type("swarmlet service rm none shop_b")[0] == 1
@@ -658,7 +704,7 @@ def test_a_deployment_goes_on_with_what_another_has_just_created(
     Path("pw").write_text("one")
     other = WITH_ALL.replace("image: a", f"image: {image}")
     overtake(monkeypatch, "/create", lambda: deploy(shell, other))
-    monkeypatch.setattr(StackWatcher, "_show", watch := Mock())
+    monkeypatch.setattr("swarmlet.stack.waiting.Watcher.wait", watch := Mock())
     code, out, said = deploy(shell, WITH_ALL, "shop")
     assert (code, "Created" in out, "Updated" in out) == (0, False, image == "b"), said
     watch.assert_called_once_with("shop_web")
@@ -691,13 +737,11 @@ def test_what_has_just_taken_a_name_does_not_pass_for_the_stacks_own(
     assert (code, words in said) == (1, True), said
 
 
-def test_a_new_version_waits_for_its_migration(
-    shell: Shell, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_new_version_waits_for_its_migration(shell: Shell, ctrl_c: Callable[[], None]) -> None:
     text = """services: {job: {image: V},
         web: {image: V, depends_on: {job: {condition: service_completed_successfully}}}}"""
     deploy(shell, text.replace("V", "a"))
-    monkeypatch.setattr("swarmlet.stack.waiting.Retries.ask", interrupt)
+    ctrl_c()
     for _ in range(2):
         code, out, _ = deploy(shell, text.replace("V", "b"), "shop")
         assert (code, "shop_web" in out) == (130, False)

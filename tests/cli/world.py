@@ -10,12 +10,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 import trio
 
+from swarmlet.addons.gitops.deployments import carry_out
 from swarmlet.cli.entry import run
+from swarmlet.daemon.gitops import write_deployment
 from swarmlet.model import NodeId
+from swarmlet.stack import deployer
+from swarmlet.stack.submitting import Submitted
 from tests.api.fake import H1, NAMES, NOW, Fake
 from tests.api.serving import open_sockets
 
@@ -30,6 +35,12 @@ class Shell:
         self.fake = fake
         self.folder = folder
         self.paths = paths
+        self.loop = trio.lowlevel.current_trio_token()
+        #: Whether the verdict of a detached deployment is awaited, which takes five seconds.
+        self.judges_detached = False
+        #: Whether a deployment is carried out when its caller asks for its progress.
+        self.runs_deployments = True
+        self._running: list[Any] = []
 
     def type(self, line: str) -> tuple[int, str, str]:
         """Return exit code, standard output and standard error."""
@@ -46,6 +57,23 @@ class Shell:
         stdout, stderr = (stream.buffer.getvalue().decode() for stream in (out, err))
         return code, stdout, stderr
 
+    def run_deployments(self) -> None:
+        """Do the work of the leader's process, in this thread."""
+        cluster, loop = self.fake.cluster, self.loop
+        deployments = cluster.stack_activity.deployments
+
+        def take() -> list[dict[str, Any]]:
+            deployments.resume(cluster.state)
+            new = [one for one in deployments.running() if one not in self._running]
+            self._running += new[:1]
+            return [write_deployment(one) for one in new[:1]]
+
+        while given := trio.from_thread.run_sync(take, trio_token=loop):
+            try:
+                carry_out(str(self.paths[H1]), given[0])
+            finally:
+                self._running.pop()
+
     def execute(self, line: str) -> list[str]:
         """For golden scripts: what a person would see, errors behind "! ", then the exit code."""
         code, stdout, stderr = self.type(line)
@@ -53,6 +81,23 @@ class Shell:
         # A blank line would end the block of a golden script.
         lines = [text.rstrip() or "." for text in lines]
         return [f"$ {line}", *lines, *([f"exit {code}"] if code else [])]
+
+
+def _deploy_when_asked(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    ask, wait = Submitted._ask, deployer._Watcher.wait_for_all
+
+    def run_and_ask(submitted: Submitted, **options: Any) -> Any:
+        if shell.runs_deployments:
+            shell.run_deployments()
+        return ask(submitted, **options)
+
+    def wait_for_all(watcher: Any, *, is_last: bool) -> None:
+        if shell.judges_detached or not watcher._send.__self__._submission.detach:
+            wait(watcher, is_last=is_last)
+
+    monkeypatch.setattr(Submitted, "_ask", run_and_ask)
+    monkeypatch.setattr(deployer._Watcher, "wait_for_all", wait_for_all)
+    monkeypatch.setattr("swarmlet.addons.gitops.deployments.RETRY_SECONDS", 0)
 
 
 @contextmanager
@@ -76,6 +121,7 @@ def open_shell(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]
     thread.start()
     try:
         assert ready.wait(10)
+        _deploy_when_asked(shells[0], monkeypatch)
         yield shells[0]
     finally:
         trio.from_thread.run_sync(ended.set, trio_token=tokens[0])

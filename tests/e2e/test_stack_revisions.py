@@ -91,11 +91,9 @@ async def test_a_stack_returns_to_its_revisions(tmp_path):
         await h1.kill()
         await h1.boot()
         await h1.start_daemon()
-        await eventually(
-            lambda: status(h1), until=lambda said: "was interrupted" in said, within=90
-        )
-        assert (await history(h1))[-1] == "interrupted: deploy"
-        await stack(h1, "rollback", "--to", "2", "shop")
+        await eventually(lambda: status(h1), until=lambda said: "is being deployed" in said)
+        await stack(h1, "rollback", "--to", "2", "shop")  # it does not wait for that hour
+        assert "deploying" not in "".join(await history(h1))
         await s.ask_until(h1, {"b-two"})
         assert "stack shop" not in await status(h1)
 
@@ -158,8 +156,9 @@ async def test_a_stack_follows_its_repository_through_a_change_of_leader(tmp_pat
         await eventually(lambda: history(h2), until=lambda rows: rows[-1].startswith("deploying"))
         await h1.kill()
         await follows(h2, lambda follow: follow["Applied"] == third and not follow["Error"])
-        rows = [f"{state}: deploy {third[:12]}" for state in ("interrupted", "deployed")]
-        assert (await history(h2))[-2:] == rows
+        assert [row for row in await history(h2) if third[:12] in row] == [
+            f"deployed: deploy {third[:12]}"
+        ]
         await s.ask_until(h2, {"hunter2-three"})
 
         shown = [host.log.read_text() for host in s.hosts]

@@ -50,29 +50,29 @@ def test_a_stack_is_planned_and_applied_without_printing(
     assert [change.name for change in plan.changes] == ["shop_default", "shop_web"]
     assert (plan.faults, client.get("/services")) == ([], [])
     first.prepare()
-    assert first.run()
+    first.apply()
     assert made == plan.changes
-    assert not deployment(client, WEB, Hooks()).run()
+    assert not deployment(client, WEB, Hooks()).will_change
     with pytest.raises(DeployError):
         deployment(client, WEB + "\nnetworks: {default: {external: true, name: gone}}", Hooks())
     assert tuple(capfd.readouterr()) == ("", "")
 
 
 def test_what_another_deployment_has_pruned_counts_as_removed(client: Client) -> None:
-    deployment(client, "services: {web: {image: a}, old: {image: a}}", Hooks()).run()
+    deployment(client, "services: {web: {image: a}, old: {image: a}}", Hooks()).apply()
     notes: list[str] = []
     slower = deployment(client, WEB, Hooks(note=notes.append))
-    deployment(client, WEB, Hooks()).run()
-    slower.run()
+    deployment(client, WEB, Hooks()).apply()
+    slower.apply()
     assert (notes, [row["Spec"]["Name"] for row in client.get("/services")]) == ([], ["shop_web"])
 
 
 def test_an_update_that_stays_paused_is_named(shell: Shell, client: Client) -> None:
-    deployment(client, WEB, Hooks()).run()
+    deployment(client, WEB, Hooks()).apply()
     draft = Draft(shell.fake.cluster.state)
     (service,) = shell.fake.cluster.state.services.values()
     draft.put(dataclasses.replace(service, update=UpdateStatus(phase=UpdatePhase.PAUSED)))
     shell.fake.cluster.commit(draft)
     notes: list[str] = []
-    deployment(client, WEB, Hooks(note=notes.append)).run()
+    deployment(client, WEB, Hooks(note=notes.append)).apply()
     assert ["swarmlet service update shop_web" in note for note in notes] == [True]

@@ -4,9 +4,12 @@ Standard input has the user's token in its first line, and then JSON:
 
     {"Name", "Compose": text, "Variables": text of a .env, "Files": {name: Base64}, "Prune",
      "Site": the site of the fleet to deploy at, if not this swarm,
-     "Confirmed": the "Digest" of the plan that the user has seen; without it nothing is changed}
+     "Confirmed": the "Digest" of the plan that the user has seen; without it nothing is changed,
+     "Atomic", "BackupFirst"}
 
-Each line of output is one of {"Note"}, {"Plan"}, {"Changed"}, {"Deployed"} and {"Error"}.
+Each line of output is one of {"Note"}, {"Plan"}, {"Submitted": {"Name", "ID"}} and {"Error"}. The
+page follows a submitted deployment at the leader. For a site that runs 1.0.0 this process deploys
+the stack itself, and tells {"Changed"} and {"Deployed"}.
 The translator is given only the upload, so it sees no file and no variable of this host.
 """
 
@@ -14,13 +17,11 @@ from __future__ import annotations
 
 import base64
 import errno
-import hashlib
 import json
 import os
 import posixpath
 import resource
 import sys
-import time
 from collections.abc import Mapping
 from typing import Any
 
@@ -30,21 +31,22 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
 from swarmlet.model.fleet import check_site_name
-from swarmlet.stack.apply import Deployment, Hooks, Plan
+from swarmlet.model.stacks import TIMEOUT_SECONDS
+from swarmlet.stack.apply import Deployment, Hooks, built_images
 from swarmlet.stack.checks import DeployError
 from swarmlet.stack.compose.environment import PROJECT_NAME, Sources
 from swarmlet.stack.compose.loader import load
 from swarmlet.stack.compose.translate import Stack, write_stack
 from swarmlet.stack.document import Findings, Unreadable
 from swarmlet.stack.plan import Change
+from swarmlet.stack.submission import Document, Submission
+from swarmlet.stack.submitting import Submitted, plan_id, stack_version
 from swarmlet.stack.survey import survey
 
 MEMORY_BYTES_MAX, CPU_SECONDS_MAX = 512 << 20, 60
 #: Where the uploaded files are said to be. A name in capitals gives no stack its name by default.
 FOLDER = "/UPLOAD"
 COMPOSE = "compose.yaml"
-#: For a service that another depends on, and between two looks at it.
-DEPENDENCY_SECONDS, LOOK_EVERY = 300.0, 0.5
 
 
 def tell(**line: Any) -> None:
@@ -89,55 +91,6 @@ def read_upload(name: str, files: Mapping[str, bytes]) -> Stack:
     return stack
 
 
-def digest_of(plan: Plan) -> str:
-    """A new version of a secret or config gets a random name, so only their number counts."""
-    named = ("service", "network")
-    changes = [(one.verb, one.kind, one.name * (one.kind in named)) for one in plan.changes]
-    return hashlib.sha256(json.dumps(changes).encode()).hexdigest()
-
-
-class Dependencies:
-    """The Waiter of a deployment. It waits only for `depends_on`: the page shows the rest."""
-
-    def __init__(self, client: Client) -> None:
-        self._client = client
-        self._ids: dict[str, str] = {}
-
-    @property
-    def names(self) -> tuple[str, ...]:
-        return tuple(self._ids)
-
-    def add(self, id_: str, name: str, *, fresh: bool) -> None:
-        self._ids[name] = id_
-
-    def add_unchanged(self, id_: str, name: str, *, wants_rollback: bool) -> None:
-        self._ids[name] = id_
-
-    def wait_for_dependency(self, name: str) -> None:
-        note(f"waiting for service {name}, on which others depend")
-        id_, until = self._ids.pop(name), time.monotonic() + DEPENDENCY_SECONDS
-        while time.monotonic() < until:
-            for service in self._client.get("/services", status=True, filters={"id": [id_]}):
-                status, mode = service["ServiceStatus"], service["Spec"]["Mode"]
-                if status.get("FailedTasks") and "retried" not in status["Message"]:
-                    raise DeployError(f"job {name} has failed, so the rest was not deployed")
-                if _has_converged(status, mode):
-                    return
-            time.sleep(LOOK_EVERY)  # noqa: TID251 (this process has no event loop)
-        raise DeployError(f"service {name} has not come up, so the rest was not deployed")
-
-    def wait_for_all(self, *, is_last: bool) -> None:
-        self._ids.clear()
-
-
-def _has_converged(status: Mapping[str, Any], mode: Mapping[str, Any]) -> bool:
-    if job := mode.get("ReplicatedJob"):
-        return bool(status["CompletedTasks"] >= (job.get("TotalCompletions") or 1))
-    if "GlobalJob" in mode:
-        return bool(status["CompletedTasks"] and not status["DesiredTasks"])
-    return bool(status["RunningTasks"] >= status["DesiredTasks"])
-
-
 def _write_change(change: Change) -> dict[str, Any]:
     lines = list(change.lines)
     return {"Verb": change.verb, "Kind": change.kind, "Name": change.name, "Lines": lines}
@@ -154,26 +107,45 @@ def run(client: Client, upload: bytes) -> None:
     if variables := fields.text("Variables"):
         files[".env"] = variables.encode()
     read = read_upload(fields.text("Name"), files)
-    stack, changes = survey(client, read, prune=fields.flag("Prune"), note=note, asks_nodes=True)
-    hooks = Hooks(
-        note=note,
-        changed=lambda change: tell(Changed=_write_change(change)),
-        waiter=Dependencies(client),
-    )
-    deployment = Deployment(client, stack, changes, hooks)
-    plan, confirmed = deployment.plan(), fields.text("Confirmed")
+    version, prune = stack_version(client, read.name), fields.flag("Prune")
+    stack, changes = survey(client, read, prune=prune, note=note, asks_nodes=True)
+    plan = Deployment(client, stack, changes, Hooks(note=note)).plan()
     if plan.faults:
         raise DeployError("\n".join(plan.faults))
-    if confirmed == digest_of(plan):
-        deployment.run()
-        tell(Deployed=stack.name)
+    digest, confirmed = plan_id(version, read, plan), fields.text("Confirmed")
+    if confirmed == digest:
+        submission = Submission(
+            stack=stack,
+            prune=prune,
+            built=dict.fromkeys(built_images(stack), ""),
+            atomic=fields.flag("Atomic"),
+            timeout=TIMEOUT_SECONDS * fields.flag("Atomic"),
+            backup_first=fields.flag("BackupFirst"),
+            version=version,
+        )
+        _submit(Submitted(client, submission), stack.name)
         return
     if confirmed:
         note("nothing was deployed, because the plan has changed; this is the new one")
     for text in plan.notes:
         note(text)
     written = list(map(_write_change, plan.changes))
-    tell(Plan={"Name": stack.name, "Changes": written, "Digest": digest_of(plan)})
+    tell(Plan={"Name": stack.name, "Changes": written, "Digest": digest})
+
+
+def _submit(submitted: Submitted, name: str) -> None:
+    def show(event: Document) -> None:
+        if "Note" in event:
+            note(event["Note"])
+        elif "Change" in event:
+            tell(Changed=event["Change"] | {"Lines": []})
+
+    if submitted.submit():
+        tell(Submitted={"Name": name, "ID": submitted.id})
+    elif (outcome := submitted.run_here(show))["State"] == "deployed":
+        tell(Deployed=name)
+    else:
+        raise DeployError(outcome["Message"])
 
 
 def main() -> None:

@@ -19,7 +19,7 @@ UPLOAD_BYTES_MAX = 4 << 20
 #: Of what one process prints, which waits in memory for a slow browser.
 OUTPUT_BYTES_MAX = 4 << 20
 PROCESSES_MAX = 2
-#: A deployment waits for the services that others depend on.
+#: For a site that runs 1.0.0, the process waits for the services.
 SECONDS_MAX = 900.0
 
 

@@ -1,16 +1,17 @@
-"""Keeps stacks as their sources say, and carries out rollbacks.
+"""Deploys stacks, rolls them back, and keeps them as their sources say.
 
-The leader starts this process while a stack is followed or is to be rolled back (daemon/gitops.py).
+The leader starts this process while a stack is deployed or followed (daemon/gitops.py).
 
+    deployments.py one deployment or rollback, which stack/deployer.py carries out
     source.py      the interface of a source: which revision is wanted, its stack, its images
     decisions.py   pure: what to do next, from the stack's status and what the source wants
-    reconciler.py  one round for one stack: asks, decides, acts, and reports to the leader
+    reconciler.py  one round for one stack: asks, decides, submits, and reports to the leader
     gitsource.py   a git repository as a source; git.py runs git
     fleetsource.py the hub of a fleet as a source
-    __main__.py    a thread for each stack and each rollback; SOURCES has the kinds of sources
+    __main__.py    a thread for each followed stack and each deployment
 
 To add a kind of source
-    1. Write a class with the method of source.Source, and add it to SOURCES in __main__.py. It is
+    1. Write a class with the method of source.Source, and choose it in __main__.py. It is
        constructed from a source.Access: the settings and credentials of the followed stack.
     2. Add the function that checks its settings to SOURCES in model/stacks.py.
     3. PUT /swarmlet/stacks/NAME/follow with `Source`, `Settings` and `Credentials`. Do that only

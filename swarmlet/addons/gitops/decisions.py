@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from itertools import takewhile
 from typing import Any
 
+from swarmlet.model.fleet import ORDER_ID, parse_order_id
 from swarmlet.model.stacks import is_in_window, short_id
 from swarmlet.util.records import dataclass
 
@@ -35,14 +36,6 @@ class Deploy:
 
 
 @dataclass(frozen=True)
-class Restore:
-    """Carry out the rollback that is revision *number*; *target* 0 is a stack without objects."""
-
-    number: int
-    target: int
-
-
-@dataclass(frozen=True)
 class Abort:
     """End the interrupted revision *number* in this *state*. The leader then begins a rollback."""
 
@@ -58,7 +51,7 @@ class CorrectDrift:
     target: int
 
 
-type Action = Wait | Prefetch | Deploy | Restore | Abort | CorrectDrift
+type Action = Wait | Prefetch | Deploy | Abort | CorrectDrift
 
 
 def decide_locally(status: Document) -> Action | None:
@@ -66,8 +59,6 @@ def decide_locally(status: Document) -> Action | None:
     newest = status["Revisions"][-1] if status["Revisions"] else None
     if newest is None or newest["Finished"]:
         return None
-    if newest["Restores"] is not None:  # only this process carries those out
-        return Restore(newest["Number"], newest["Restores"])
     if newest["State"] == "deploying":
         return Wait(f"revision {newest['Number']} is being deployed")
     if newest["Atomic"] and not (newest["Followed"] and status["Follow"]):
@@ -113,3 +104,18 @@ def _after_interruption(revisions: Sequence[Document], wanted: str) -> Action:
 def _has_failed_rollback(revisions: Sequence[Document]) -> bool:
     """Another one would restart the same tasks in each round."""
     return any(row["Action"] == "rollback" and row["State"] == "failed" for row in revisions[-1:])
+
+
+def returns_to(revisions: Sequence[Document], wanted: str) -> int | None:
+    """If the hub's order *wanted* goes back: the revision that had it, or 0 if none is kept."""
+    number = parse_order_id(wanted)[0]
+    orders = [(row, parse_order_id(row["Source"])[0]) for row in revisions if _is_order(row)]
+    if not orders or orders[-1][1] <= number:
+        return None
+    return max(
+        (row["Number"] for row, of in orders if of == number and row["Restorable"]), default=0
+    )
+
+
+def _is_order(row: Document) -> bool:
+    return ORDER_ID.fullmatch(row["Source"]) is not None

@@ -12,25 +12,25 @@ from swarmlet.addons.gitops.decisions import (
     CorrectDrift,
     Deploy,
     Prefetch,
-    Restore,
     Wait,
     decide,
     decide_locally,
+    returns_to,
 )
 from swarmlet.addons.gitops.source import Source, SourceError, Wanted
 from swarmlet.client.sync import Client, ClientError
 from swarmlet.model.fleet import SOURCE
-from swarmlet.model.stacks import FROM_FILE, FROM_SERVICES, TIMEOUT_SECONDS, short_id
-from swarmlet.stack.apply import Deployment, Hooks
+from swarmlet.model.stacks import FROM_FILE, FROM_SERVICES, short_id
 from swarmlet.stack.checks import DeployError
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.grants import look_at_swarm
-from swarmlet.stack.plan import KEEP, Change
+from swarmlet.stack.plan import Change
 from swarmlet.stack.prefetch import images_of, prefetch, with_digests
-from swarmlet.stack.revisions import PATH, Intent, Recording
-from swarmlet.stack.serialization import load_stack
-from swarmlet.stack.survey import look_around, plan_changes, survey
-from swarmlet.stack.waiting import Watcher, is_temporary
+from swarmlet.stack.revisions import PATH
+from swarmlet.stack.submission import Submission, logins_for
+from swarmlet.stack.submitting import Submitted
+from swarmlet.stack.survey import survey
+from swarmlet.stack.waiting import is_temporary
 
 #: The longest pause while the stack waits for its window or for another deployment.
 WAITING_SECONDS = 30.0
@@ -76,23 +76,11 @@ class Reconciler:
             case Prefetch() | Deploy():
                 assert wanted is not None
                 return self._follow(wanted, action, status, every)
-            case Restore():  # restore() does that
-                return WAITING_SECONDS
             case Abort(number, state, message):
                 self._finish(number, state, message)
             case CorrectDrift(target):
                 self._client.post(f"{self._path}/rollback", to=target)
         return 0.0
-
-    def restore(self) -> float:
-        """Carry out the stack's rollback, if it has one. Returns and raises as reconcile().
-
-        It has a thread of its own, so that a rollback does not wait for a slow download.
-        """
-        status = self._client.get(self._path)
-        if isinstance(action := decide_locally(status), Restore):
-            self._restore(action.number, action.target, _timeout_of(status))
-        return WAITING_SECONDS
 
     def _complete_settings(self, follow: Any, wanted: Wanted | None) -> None:
         """Store the first grants, or the credentials that the source has reduced.
@@ -159,11 +147,11 @@ class Reconciler:
                 self._report(wanted.id, action.reason, images=images_of(stack))
                 return min(every, WAITING_SECONDS)
             self._fetched = {}
-            self._deploy(wanted, stack, status, is_resumed=action.is_resumed)
+            self._deploy(wanted, stack, status)
         except ClientError as exc:
             if is_temporary(exc):
                 raise
-            self._report(wanted.id, error=f"{short} cannot be deployed: {exc}")
+            self._report(wanted.id, error=f"{exc} ({short} cannot be deployed)")
             if isinstance(action, Deploy) and action.is_resumed:
                 self._finish(status["Revisions"][-1]["Number"], "interrupted", str(exc))
             return every
@@ -179,45 +167,29 @@ class Reconciler:
         prefetch(self._client, stack, wanted.auth_headers)
         return stack
 
-    def _deploy(self, wanted: Wanted, read: Stack, status: Any, *, is_resumed: bool) -> None:
+    def _deploy(self, wanted: Wanted, read: Stack, status: Any) -> None:
         """Raises ClientError if nothing was changed. A later failure is in its revision."""
-        client = self._client
-        stack, changes = self._survey(read)
-        self._check_grants(stack, status["Follow"])  # with the names that it has here, and now
-        intent = Intent(atomic=True, source=wanted.id, generation=self._generation)
-        recording = Recording(client, self._name, intent)
-        # A commit that changes nothing is not to blame for a service that is down.
-        is_watched = is_resumed or any(change.verb != KEEP for change in changes)
-        waiter = Watcher(client, timeout=_timeout_of(status)) if is_watched else None
-        hooks = Hooks(auth_headers=wanted.auth_headers, waiter=waiter)
-        deployment = Deployment(client, stack, changes, hooks, resolve_image="never")
-        deployment.prepare()
-        self._report(wanted.id, f"{short_id(wanted.id)} is being deployed")
-        recording.begin()
-        with suppress(ClientError):
-            deployment.run(recording=recording)
-
-    def _restore(self, number: int, target: int, timeout: float) -> None:
-        client, recording = self._client, Recording(self._client, self._name, number=number)
-        try:
-            stack = Stack(self._name)
-            if target:
-                revision = client.get(f"{self._path}/revisions/{target}")
-                stack = load_stack(revision["Stack"])
-                if not revision["ImagesKept"]:
-                    prefetch(client, stack, lambda _: {})
-            # Not survey(): the secrets and configs are there under their ids, though maybe hidden.
-            changes = plan_changes(stack, look_around(client, brief=True), prune=True)
-            hooks = Hooks(waiter=Watcher(client, timeout=timeout))
-            Deployment(client, stack, changes, hooks, resolve_image="never").run(
-                recording=recording
-            )
-        except ClientError as exc:
-            if is_temporary(exc):
-                raise
-            recording.fail(exc)
-        finally:
-            recording.close()
+        follow, (stack, _) = status["Follow"], self._survey(read)
+        self._check_grants(stack, follow)  # with the names that it has here, and now
+        is_earlier = follow["Source"] == SOURCE and follow["Settings"].get("Earlier")
+        back = returns_to(status["Revisions"], wanted.id) if is_earlier else None
+        submission = Submission(
+            stack=stack,
+            prune=True,
+            resolve_image="never",
+            logins=logins_for(stack, wanted.auth_headers),
+            atomic=back is None,  # or a failure would bring the withdrawn revision again
+            timeout=follow["Timeout"] / 1e9,
+            backup_first=follow["BackupFirst"],
+            source=wanted.id,
+            generation=self._generation,
+            returns_to=back,
+        )
+        error = follow["Error"] if follow["Wanted"] == wanted.id else ""
+        self._report(wanted.id, f"{short_id(wanted.id)} is being deployed", error)
+        outcome = Submitted(self._client, submission).run(lambda _: None)
+        if outcome["State"] != "deployed" and not outcome["Revision"]:
+            raise DeployError(outcome["Message"])
 
     def _finish(self, number: int, state: str, message: str) -> None:
         body = {"State": state, "Message": message}
@@ -239,7 +211,3 @@ class Reconciler:
 
 def _allows_host(follow: Any) -> bool:
     return bool(follow["Settings"].get("AllowHostAccess"))
-
-
-def _timeout_of(status: Any) -> float:
-    return float(status["Follow"]["Timeout"] / 1e9) if status["Follow"] else TIMEOUT_SECONDS

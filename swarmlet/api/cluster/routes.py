@@ -8,6 +8,7 @@ from swarmlet.api.cluster import (
     backupschedule,
     containerlookup,
     datachecks,
+    deployments,
     directories,
     dryrun,
     floatingips,
@@ -57,5 +58,6 @@ ROUTES: tuple[Route, ...] = (
     *watch.ROUTES,
     *history.ROUTES,
     *stacks.ROUTES,
+    *deployments.ROUTES,
     *prefetch.ROUTES,
 )

@@ -60,6 +60,10 @@ def service_status(service: Service, tasks: Iterable[Task], view: View) -> dict[
             # A task is seen to be complete a moment before its outcome is stored.
             places = {t.only_node or t.node for t in wanted if t.place not in completed}
             desired = len(places | _tried_again_on(view, service, tasks))
+    if service.completed_earlier:
+        mode = service.spec.mode
+        count = mode.completions if isinstance(mode, ReplicatedJob) else 1
+        return {"RunningTasks": len(running), "DesiredTasks": desired, "CompletedTasks": count}
     return {
         "RunningTasks": len(running),
         "DesiredTasks": desired,
@@ -117,5 +121,5 @@ def _awaits_tasks(service: Service, tasks: Sequence[Task]) -> bool:
     """Whether the leader has yet to make its tasks. Scripts would take "0/0" for "all run"."""
     if not service.spec.is_job:
         return not tasks
-    is_due = not waits_for_schedule(service)
+    is_due = not (waits_for_schedule(service) or service.completed_earlier)
     return is_due and all(task.spec_version != service.spec_version for task in tasks)

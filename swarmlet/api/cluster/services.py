@@ -158,8 +158,14 @@ async def create_service(call: Call) -> Sequence[str]:
         awaits_images=not call.request.is_of_own_cli,  # as Docker; our commands refuse a typo
         new_volumes=new_volumes,
         data=data,
+        completed=_has_completed(call),
     )
     return [*control.warnings, *warnings, *_warnings_of(spec, body)]
+
+
+def _has_completed(call: Call) -> bool:
+    """Ours, for the rollback of a stack."""
+    return call.is_by_admin and call.request.query.flag("completed")
 
 
 def _in_range(spec: ServiceSpec) -> ServiceSpec:
@@ -242,6 +248,7 @@ async def update_service(call: Call) -> Sequence[str]:
         awaits_images=not call.request.is_of_own_cli,
         new_volumes=new_volumes,
         data=data,
+        completed=_has_completed(call),
     )
     warnings += [*control.warnings, *_warnings_of(spec, {} if is_rollback else body)]
     if (scale := spec.autoscale) and spec.mode != service.spec.mode and not is_rollback:

@@ -544,6 +544,8 @@ def write_service(
             "JobIteration": {"Index": service.due_version},
             "LastExecution": timestamp(service.spec_version_at or service.created_at),
         }
+        if service.completed_earlier:
+            document["JobStatus"]["CompletedEarlier"] = True
     if service.update is not None:
         document["UpdateStatus"] = _write_update_status(service.update)
     if warnings:

@@ -15,12 +15,13 @@ from swarmlet.api.containers.projects import Projects
 from swarmlet.api.http.rights import ADMIN, Access, Right
 from swarmlet.http.exchange import REQUEST_HEADER, Answer, Request
 from swarmlet.manager.errors import Unavailable
-from swarmlet.model.users import UserRole
+from swarmlet.model.users import DEPLOYMENT_HEADER, Caller, UserRole
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.util.records import dataclass
 lazy from swarmlet.api.cluster.differences import recorder
 
 if TYPE_CHECKING:
+    from swarmlet.manager.deployments import Deployment
     from swarmlet.manager.view import View
 
 logger = logging.getLogger(__name__)
@@ -61,9 +62,20 @@ class Call:
             raise Unavailable(f"The swarm does not have a leader; {self.node.status.error}")
         if control is None:
             raise Unavailable("this node does not lead the swarm now; try again in a moment")
-        request = self.request
-        record = recorder(request.caller) if request.caller and request.method != "GET" else None
+        request, author = self.request, self.author
+        record = recorder(author) if author and request.method != "GET" else None
         return control.asked_by(request.headers.get(REQUEST_HEADER, ""), record)
+
+    @property
+    def deployment(self) -> Deployment | None:
+        """That for which the leader's process makes this call."""
+        token, control = self.request.headers.get(DEPLOYMENT_HEADER), self.node.control
+        return control.stack_activity.deployments.with_token(token) if token and control else None
+
+    @property
+    def author(self) -> Caller | None:
+        """Who a change is recorded for."""
+        return deployment.author if (deployment := self.deployment) else self.request.caller
 
     @property
     def is_by_admin(self) -> bool:

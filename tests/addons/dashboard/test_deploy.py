@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from swarmlet.addons.dashboard.deploy import digest_of, read_upload
-from swarmlet.stack.apply import Plan
+from swarmlet.addons.dashboard.deploy import read_upload
 from swarmlet.stack.checks import DeployError
-from swarmlet.stack.plan import Change
 
 
 def read(service: str = "", rest: str = "", files=None, name: str = "shop"):
@@ -52,12 +50,3 @@ def test_a_stack_needs_a_name_from_the_form_or_the_file():
     assert read(rest="name: till").name == "shop"
     with pytest.raises(DeployError, match="needs a name"):
         read(name="")
-
-
-def test_a_plan_is_another_one_if_it_touches_other_services():
-    def digest(*changes):
-        return digest_of(Plan([Change(*change.split()) for change in changes], [], []))
-
-    assert digest("secret key_1 create") == digest("secret key_2 create")
-    assert digest("service a remove") != digest("service b remove")
-    assert digest("service a create") != digest("service a update")

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.addons.gitops.decisions import Restore, decide_locally
 from swarmlet.addons.gitops.reconciler import Reconciler
 from swarmlet.addons.gitops.source import SourceError, Wanted
 from swarmlet.api.convert.network import read_network_spec, write_network_spec
@@ -97,9 +96,8 @@ class Site:
 
     def settle(self):
         for _ in range(10):
-            self.reconciler.restore()
-            pause = self.reconciler.reconcile()
-            if pause and not isinstance(decide_locally(self.client.get(PATH)), Restore):
+            self.shell.run_deployments()
+            if self.reconciler.reconcile():
                 return
         pytest.fail("it does not come to rest")
 
@@ -121,6 +119,7 @@ def site(tmp_path, monkeypatch):
     monkeypatch.setattr(FakeSharing, "prefetch", prefetch)
     with open_shell(tmp_path, monkeypatch) as shell:
         made = Site(shell)
+        shell.judges_detached = True
         draft = Draft(made.cluster.state)
         draft.put(dataclasses.replace(made.cluster.state.cluster, level=SCHEMA))
         made.cluster.commit(draft)
@@ -130,13 +129,13 @@ def site(tmp_path, monkeypatch):
 
 @pytest.fixture
 def kill(site, monkeypatch):
-    """Runs a deployer that ends without a word, and lets its lease run out."""
+    """Ends the leader in the middle of a deployment that is too large to be stored."""
 
     def kill(act):
-        with monkeypatch.context() as patch:
-            patch.setattr("swarmlet.stack.revisions.Recording.fail", lambda self, _: self.close())
-            with pytest.raises(Killed):
-                act()
+        monkeypatch.setattr(stacks, "SUBMISSION_BYTES_MAX", 0)
+        with pytest.raises(Killed):
+            act()
+        site.cluster.stack_activity = stacks.Activity(0.0)
         monkeypatch.setattr(stacks, "LEASE_SECONDS", 0)
 
     return kill
@@ -172,7 +171,7 @@ def test_a_rollback_brings_back_what_was_pruned(site):
     assert ("hunter2" in shown, "aHVudGVyMg" in shown, "shop_old" in shown) == (False, False, True)
 
     assert site.stack("rollback -d shop")[0] == 0
-    assert "is being deployed" in site.deploy(compose(5))[2]
+    assert "is being deployed" in site.deploy(first)[2]
     site.settle()
     assert site.running() == {"shop_web": image(1)}
     assert site.history()[-1] == "deployed: rollback to 1"
@@ -234,8 +233,14 @@ def test_a_failed_deployment_is_reported_until_it_is_finished(site):
     site.deploy(compose(1))
     assert site.deploy(compose(BAD), "")[0] == 1
     assert "shop_web.1 failed" in site.conditions()["stack-unfinished"]["Cause"]
-    site.deploy(compose(BAD))  # nothing is left to change
-    assert site.history() == ["deployed: deploy", "failed: deploy", "deployed: deploy"]
+    site.deploy(compose(BAD))  # nothing is left to change, and it is no better
+    site.deploy(compose(1))
+    assert [line.partition(":")[0] for line in site.history()] == [
+        "deployed",
+        "failed",
+        "failed",
+        "deployed",
+    ]
     assert site.conditions() == {}
 
 
