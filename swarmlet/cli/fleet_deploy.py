@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 @files_options
 @option("--timeout", type=DURATION, help="For a site's services to start (default: 10m).")
 @option("--pull", "pulls", is_flag=True, help="Pull the images even if the hub has them.")
+@option("--backup-first", is_flag=True, help="Have each site make a scheduled backup first.")
 @wave_options
 @argument("stack")
 @pass_app
@@ -53,11 +54,12 @@ def deploy(
     profiles: tuple[str, ...],
     to: tuple[tuple[str, str], ...],
     pulls: bool,
+    backup_first: bool,
     plan: bool,
     detach: bool,
     **options: Any,
 ) -> None:
-    """Roll a Compose file out to sites, in waves. Exit with 1 if the rollout halts.
+    """Roll a Compose file out to sites, in waves. Exit with 1 if a site fails or is unhealthy.
 
     swarmlet fleet deploy -c compose.yaml shop --to region=north --waves 1,25%,100%
     """
@@ -78,6 +80,7 @@ def deploy(
             pull(app, image, quiet=True, out=progress)
     body = {name.title(): value for name, value in options.items()}
     body |= {"Project": project.pack(), "Images": images, "Selector": selector}
+    body |= {"BackupFirst": True} if backup_first else {}
     if plan:
         planned = app.client.post(f"{STACKS}/{stack}/plan", body)
         _show_changes(stacks, running, planned["Images"], variables)

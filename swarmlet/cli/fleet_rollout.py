@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import sys
+import textwrap
 import time
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.common import format_option
-from swarmlet.cli.declare import Choice, Parsed, argument, command, option, pass_app
+from swarmlet.cli.declare import Between, Choice, Parsed, argument, command, option, pass_app
 from swarmlet.cli.fleet import DURATION, PAIR, PATH
 from swarmlet.cli.output import show
 from swarmlet.client.sync import ClientError, Unreachable
@@ -28,6 +29,8 @@ COLUMNS = (
     ("SITES", "Sites"),
 )
 LOOK_SECONDS = 1.0
+#: A hub that runs 1.0.0 tells only the phase.
+OUTCOMES_OF_1_0 = {"rolling": "", "complete": "succeeded", "rolled back": "succeeded"}
 #: For how long the hub may be without a leader before the command gives up watching.
 PATIENCE_SECONDS = 120.0
 
@@ -79,9 +82,10 @@ def show_waves(plan: Mapping[str, Any]) -> None:
 
 
 def watch(app: App, stack: str, number: int) -> None:
-    """Until the rollout has ended. Raises Failure unless it is complete."""
+    """Until the rollout has ended. Raises Failure unless it has succeeded."""
     sys.stdout.flush()  # in a log, what was printed so far comes before the progress
     shown: dict[str, str] = {}
+    warned: set[str] = set()
     answered_at = time.monotonic()
     while True:
         try:
@@ -100,16 +104,37 @@ def watch(app: App, stack: str, number: int) -> None:
                 if is_news and site["State"] != "waiting":
                     progress(line)
                     shown[site["Name"]] = line
-            if rollout["Phase"] == "complete":
-                return emit(f"The rollout is complete: {_counts(rollout)}.")
-            if rollout["Phase"] != "rolling":
-                raise Failure(f"the {_phase(rollout)}")
+                for warning in (one for one in site.get("Warnings", ()) if one not in warned):
+                    progress(f"{site['Name']}: {warning}")
+                    warned.add(warning)
+            if outcome := rollout.get("Outcome", OUTCOMES_OF_1_0.get(rollout["Phase"], "failed")):
+                return _conclude(rollout, outcome)
         time.sleep(LOOK_SECONDS)  # noqa: TID251 (the command line has no event loop)
+
+
+def _conclude(rollout: Mapping[str, Any], outcome: str) -> None:
+    if offline := [site["Name"] for site in rollout["Sites"] if site["State"] == "offline"]:
+        progress(f"Offline, and so not reached: {' '.join(offline)}")
+    if outcome == "succeeded":
+        emit(f"The rollout is {rollout['Phase']}: {_counts(rollout)}.")
+        return
+    _show_evidence(rollout)
+    if rollout["Phase"] in ("complete", "rolled back"):
+        raise Failure(f"{rollout['Message']}; so not all sites are well: {_counts(rollout)}")
+    raise Failure(f"the {_phase(rollout)}")
+
+
+def _show_evidence(rollout: Mapping[str, Any]) -> None:
+    for site in rollout["Sites"]:
+        if site.get("Evidence"):
+            progress(f"{site['Name']}:\n{textwrap.indent(site['Evidence'], '  ')}")
 
 
 def _phase(rollout: Mapping[str, Any]) -> str:
     what = rollout["Release"] or f"revision {rollout['Revision']}"
     text = f"rollout of {what} is {rollout['Phase']}"
+    if rollout["Phase"] == "rollback failed":
+        text = f"rollback of {what} has failed"
     return f"{text}: {rollout['Message']}" if rollout["Message"] else text
 
 
@@ -120,13 +145,22 @@ def _counts(rollout: Mapping[str, Any]) -> str:
 
 @command()
 @option("--skip", multiple=True, metavar="SITE", help="With resume: go on without this site.")
-@option("-d", "--detach", is_flag=True, help="With resume: do not wait for the rollout.")
+@option("-d", "--detach", is_flag=True, help="With resume or rollback: do not wait for the sites.")
+@option(
+    "--withdraw", type=Between(1), metavar="REVISION", help="Roll back only if that is the newest."
+)
 @format_option
 @argument("action", type=Choice("status", "pause", "resume", "rollback", "rm"), default="status")
 @argument("stack", required=False)
 @pass_app
 def rollout(
-    app: App, action: str, stack: str | None, skip: tuple[str, ...], detach: bool, format_: str
+    app: App,
+    action: str,
+    stack: str | None,
+    skip: tuple[str, ...],
+    detach: bool,
+    withdraw: int | None,
+    format_: str,
 ) -> None:
     """Show or steer rollouts. ACTION is status (the default), pause, resume, rollback or rm.
 
@@ -139,6 +173,8 @@ def rollout(
     """
     if skip and action != "resume":
         raise Misuse("--skip goes with resume")
+    if withdraw and action != "rollback":
+        raise Misuse("--withdraw goes with rollback")
     if action == "status":
         return _show_status(app, stack, format_)
     if not stack:
@@ -146,9 +182,11 @@ def rollout(
     if action == "rm":
         app.client.delete(f"{STACKS}/{stack}")
     else:
-        app.client.post(f"{STACKS}/{stack}/{action}", {"Skip": list(skip)} if skip else None)
+        app.client.post(
+            f"{STACKS}/{stack}/{action}", {"Skip": list(skip)} if skip else None, revision=withdraw
+        )
     emit(stack)
-    if action == "resume" and not detach:
+    if action in ("resume", "rollback") and not detach:
         watch(app, stack, app.client.get(f"{STACKS}/{stack}")["Revision"])
     return None
 
@@ -160,6 +198,9 @@ def _show_status(app: App, stack: str | None, format_: str) -> None:
         sites = [site | {"Revision": str(site["Revision"] or "")} for site in found["Sites"]]
         runs = ("VERSION", "Version") if found["Release"] else ("REVISION", "Revision")
         show(sites, (("SITE", "Name"), runs, ("STATE", "State"), ("MESSAGE", "Message")), format_)
+        if not format_:
+            sys.stdout.flush()
+            _show_evidence(found)
         return
     rows = [
         {

@@ -85,10 +85,12 @@ async def test_rollouts() -> None:
         assert "key-of" not in await hub("swarmlet fleet inspect a b c; swarmlet system history")
 
         # A bad one halts at the first site, which goes back.
-        assert "halted: a: " in await hub(f"TAG=1 COMMAND=false {DEPLOY}", code=1, within=180)
+        said = await hub(f"TAG=1 COMMAND=false {DEPLOY}", code=1, within=180)
+        assert "halted: a: shop_web.1 failed" in said
         assert "rollout of shop is halted" in await hub("swarmlet status; true")
         good = ["a=shop 1", "b=shop 1", "c=shop 1"]
         await eventually(stacks, until=lambda found: sorted(found) == good, within=120)
+        assert ": exit code 1" in await hub("swarmlet fleet rollout status shop 2>&1")
         assert "failed" not in await hub("swarmlet --site b stack history shop")
         await hub("echo 'correct horse battery staple' > phrase")
         await hub("swarmlet backup save --passphrase-file phrase -o old")
@@ -118,8 +120,10 @@ async def test_rollouts() -> None:
             within=120,
         )
         assert [await image_at(host) for host in (a, b, c)] == ["web:2"] * 3
-        await hub("swarmlet fleet rollout rollback shop")
-        await wait_image("web:1", a, b, c)
+        assert "rolled back: 3 deployed" in await hub(
+            "swarmlet fleet rollout rollback shop", within=180
+        )
+        assert [await image_at(host) for host in (a, b, c)] == ["web:1"] * 3
 
 
 async def test_a_rollout_outlives_the_leaders_of_the_hub_and_of_a_site(tmp_path, nursery) -> None:

@@ -98,6 +98,6 @@ async def test_sites_are_upgraded_in_waves_and_go_back() -> None:
         assert await nodes_of_b() == ["2.0", "2.0"]
         assert "none is downgraded" in await hub(f"{UPGRADE} {bad}", code=1)
 
-        await hub("swarmlet fleet rollout rollback swarmlet")
+        await hub("swarmlet fleet rollout rollback swarmlet", within=300)
         await wait_versions("a=1.0", "b=1.0")
         assert await nodes_of_b() == ["1.0", "1.0"]

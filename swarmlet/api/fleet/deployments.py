@@ -2,9 +2,10 @@
 
 GET                     the rollouts
 GET, DELETE .../{name}  one of them, with its sites; forget the stack, which the sites keep running
-POST .../{name}         {"Project", "Images", "Selector", "Waves", "Soak", "Timeout", "Bandwidth"}
-                        begins a rollout; .../{name}/plan only tells its digests and waves
-POST .../{name}/pause, resume ({"Skip"}), rollback
+POST .../{name}         {"Project", "Images", "Selector", "Waves", "Soak", "Timeout", "Bandwidth",
+                        "BackupFirst"} begins a rollout;
+                        .../{name}/plan only tells its digests and waves
+POST .../{name}/pause, resume ({"Skip"}), rollback (?revision= is the one to withdraw)
 
 For the hub's process: POST .../{name}/advance, and GET /swarmlet/fleet/orders.
 """
@@ -12,14 +13,14 @@ For the hub's process: POST .../{name}/advance, and GET /swarmlet/fleet/orders.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from swarmlet.api.cluster.stacks import NAME
 from swarmlet.api.fleet import processclient
 from swarmlet.api.fleet.images import pinned
-from swarmlet.api.fleet.progress import orders_of, site_progress
+from swarmlet.api.fleet.progress import orders_of, site_progress, with_failures, write_outcome
 from swarmlet.api.fleet.records import the_hub
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
@@ -29,7 +30,7 @@ from swarmlet.docker.times import nanoseconds, timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, json_response
-from swarmlet.manager import rollouts
+from swarmlet.manager import levels, rollouts
 from swarmlet.manager.rollouts import COMPLETE, HALTED, PAUSED, ROLLED_BACK, ROLLING, Standing
 from swarmlet.manager.view import View
 from swarmlet.model import FleetRevision, Rollout, Table
@@ -53,21 +54,25 @@ def _find(state: ClusterState, name: str) -> tuple[Rollout, list[FleetRevision]]
 
 def _write(state: ClusterState, name: str, found: Mapping[str, Any]) -> dict[str, Any]:
     rollout, revisions = _find(state, name)
-    sites = [row for _, row in site_progress(state, revisions, rollout, found)]
+    sites = site_progress(state, revisions, rollout, found)
     return {
         "Name": name,
         "Revision": rollout.number,
         "Release": revisions[-1].release,
-        "Phase": rollout.phase,
-        "Message": rollout.message,
+        **write_outcome(rollout, sites),
+        "CanRollBack": rollout.phase is not ROLLED_BACK and _has_earlier(revisions),
         "CreatedAt": timestamp(revisions[-1].created_at),
         "Selector": dict(revisions[-1].selector),
         "Images": dict(revisions[-1].images),
         "Waves": rollout.waves,
         "Wave": rollout.wave + 1,
         "Soak": nanoseconds(rollout.soak),
-        "Sites": sorted(sites, key=lambda row: row["Name"]),
+        "Sites": sorted((row for _, row in sites), key=lambda row: row["Name"]),
     }
+
+
+def _has_earlier(revisions: Sequence[FleetRevision]) -> bool:
+    return any(one.is_complete and not one.withdrawn for one in revisions[:-1])
 
 
 async def list_all(call: Call) -> Answer:
@@ -95,7 +100,10 @@ async def _read(call: Call) -> tuple[FleetRevision, Rollout]:
     revision, rollout = read_rollout(fields, name)
     images, project = fields.texts("Images"), fields.text("Project")
     timeout = fields.seconds("Timeout") or TIMEOUT_SECONDS
+    revision = replace(revision, backup_first=fields.flag("BackupFirst"))
     fields.done()
+    if revision.backup_first:
+        levels.require(call.view.state, levels.RELEASE_1_1, "backups before deployments")
     if not 0 < len(project) <= PROJECT_CHARACTERS_MAX or not project.isascii():
         raise SpecError("Project", "is missing, or its files have more than 70 KB when compressed")
     if len(images) > IMAGES_MAX:
@@ -174,8 +182,7 @@ async def advance(call: Call) -> Answer:
         new = rollouts.advance(rollout, {row["Name"]: one for one, row in sites}, state.index)
         if new.phase is HALTED and rollout.phase is not HALTED:
             failures = (row for one, row in sites if one is Standing.FAILED)
-            first = next(row for row in failures if row["Name"] in new.reverted)
-            return replace(new, message=f"{first['Name']}: {first['Message']}")
+            return with_failures(new, [row for row in failures if row["Name"] in new.reverted])
         return new
 
     def step(view: View, draft: Draft) -> None:
@@ -220,11 +227,14 @@ async def resume(call: Call) -> None:
 
 async def roll_back(call: Call) -> None:
     def step(view: View, draft: Draft) -> None:
-        rollout, (*earlier, revision) = _find(view.state, call.params["name"])
+        rollout, revisions = _find(view.state, call.params["name"])
+        if (seen := call.request.query.number("revision", rollout.number)) != rollout.number:
+            text = f"{rollout.id} is at revision {rollout.number} by now, not {seen}"
+            raise ApiError(409, f"{text}; nothing was rolled back")
         _require(rollout, "rolled back again", ROLLING, PAUSED, HALTED, COMPLETE)
-        if not any(one.is_complete and not one.withdrawn for one in earlier):
+        if not _has_earlier(revisions):
             raise ApiError(409, f"no earlier revision of {rollout.id} was rolled out completely")
-        draft.put(replace(revision, withdrawn=view.state.index))
+        draft.put(replace(revisions[-1], withdrawn=view.state.index))
         draft.put(replace(rollout, phase=ROLLED_BACK, message=""))
 
     await call.control.change(step)
@@ -251,17 +261,20 @@ async def orders(call: Call) -> Answer:
     for site, revision, id_ in orders_of(state):
         sites[site.id]["Orders"][revision.stack] = {"ID": id_, "Revision": revision.id}
         revisions[revision.id] = revision
-    contents = {id_: _write_order(one) for id_, one in revisions.items()}
+    contents = {
+        id_: _write_order(one, _find(state, one.stack)[0]) for id_, one in revisions.items()
+    }
     stacks = {
         name: row.phase in (ROLLING, PAUSED) for name, row in state.rows(Table.ROLLOUT).items()
     }
     return json_response({"Sites": sites, "Revisions": contents, "Stacks": stacks})
 
 
-def _write_order(one: FleetRevision) -> dict[str, Any]:
+def _write_order(one: FleetRevision, rollout: Rollout) -> dict[str, Any]:
     if one.stack == UPGRADE:
         return {"Request": json.loads(one.upgrade_request or "null"), "Complete": one.is_complete}
-    return {"Project": one.project, "Images": dict(one.images), "Timeout": one.timeout}
+    order = {"Project": one.project, "Images": dict(one.images), "Timeout": one.timeout}
+    return order | {"BackupFirst": one.backup_first, "Earlier": one.number < rollout.number}
 
 
 _STACK = f"{_PATH}/{{name}}"

@@ -2,17 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from swarmlet.cluster.state import ClusterState
-from swarmlet.manager.rollouts import Standing, by_stack, order_for, selects
+from swarmlet.manager.rollouts import (
+    COMPLETE,
+    ROLLED_BACK,
+    ROLLING,
+    Standing,
+    by_stack,
+    order_for,
+    selects,
+)
 from swarmlet.model import FleetRevision, FleetSite, Rollout, Table
 from swarmlet.model.fleet import UPGRADE, order_id, rollouts_in
 from swarmlet.model.versions import is_older
 
 #: Sites dial again within 30 seconds.
 RECONNECT_SECONDS = 45.0
+NO_EARLIER = "no earlier revision"
+#: Names and causes in one message. More would push the first cause out of an alert.
+SHOWN = 3
+#: Sites of which a halted rollout keeps the cause, and of which also what their tasks have left.
+FAILURES_MAX, EVIDENCE_MAX = 200, 30
 
 
 def _id_of(site: FleetSite, revision: FleetRevision, serial: int) -> str:
@@ -62,7 +76,8 @@ def _progress(
     elif release and is_older(release, report["Version"]):
         standing, state = Standing.OFFLINE, "ahead"  # it is passed over, and proves nothing
     elif order is None or not order[1]:  # nothing was ever ordered there
-        pass
+        if revisions[-1].withdrawn and stack.get("Revision") == rollout.number:
+            state, message = NO_EARLIER, f"it still runs revision {rollout.number}"
     elif stack.get("Serial", 0) > order[1]:
         state = "waiting" if stack["Revision"] == order[0].number < rollout.number else "ahead"
     elif stack.get("ID") != _id_of(site, *order):
@@ -77,7 +92,58 @@ def _progress(
         standing, state, message = Standing.PROVED, "deployed", stack["Message"]
     else:
         state = "soaking"
+    evidence = stack.get("Evidence", "") if standing is Standing.FAILED else ""
     if site.id in rollout.reverted and not revisions[-1].withdrawn:
-        state, message = ("failed" if rollout.reverted[site.id] > rollout.serial else "skipped"), ""
+        state = "failed" if rollout.reverted[site.id] > rollout.serial else "skipped"
+        message, _, evidence = rollout.failures.get(site.id, "").partition("\n")
     row = {"Name": site.id, "State": state, "Revision": stack.get("Revision"), "Message": message}
+    warnings = stack.get("Warnings", ()) if state in ("soaking", "deployed") else ()
+    row |= {"Evidence": evidence, "Warnings": list(warnings)}
     return standing, row | {"Version": report.get("Version", "")}
+
+
+def write_outcome(
+    rollout: Rollout, sites: Sequence[tuple[Standing, Mapping[str, Any]]]
+) -> dict[str, str]:
+    """Its `Phase`, `Message` and `Outcome`, which is "" while some site is still to be waited for.
+
+    It has succeeded only if each site that it has reached runs the wanted revision, and is healthy.
+    """
+    phase, goes_back = str(rollout.phase), rollout.phase is ROLLED_BACK
+    if rollout.phase not in (COMPLETE, ROLLED_BACK):
+        outcome = "" if rollout.phase is ROLLING else "failed"
+        return {"Phase": phase, "Message": rollout.message, "Outcome": outcome}
+    rows = [row for _, row in sites]
+    wrong = ("failed", "unhealthy", NO_EARLIER, *["ahead"] * (rollout.id != UPGRADE))
+    failed = [row for row in rows if row["State"] in wrong]
+    is_busy = any(row["State"] == "deploying" for row in rows)
+    is_busy |= goes_back and any(standing is Standing.RECONNECTING for standing, _ in sites)
+    if goes_back and is_busy:
+        phase = "rolling back"
+    elif goes_back and any(row["State"] != "unhealthy" for row in failed):
+        phase = "rollback failed"
+    outcome = "" if is_busy else "failed" if failed else "succeeded"
+    return {"Phase": phase, "Message": by_cause(failed), "Outcome": outcome}
+
+
+def by_cause(rows: Iterable[Mapping[str, Any]]) -> str:
+    """Why those sites have failed, with each cause once."""
+    causes: dict[str, list[str]] = {}
+    for row in rows:
+        causes.setdefault(row["Message"] or row["State"], []).append(row["Name"])
+    texts = [f"{_listed(names)}: {cause}" for cause, names in causes.items()]
+    return _listed(texts, "; ")
+
+
+def _listed(texts: Sequence[str], between: str = ", ") -> str:
+    more = f" and {len(texts) - SHOWN} more" if len(texts) > SHOWN else ""
+    return between.join(texts[:SHOWN]) + more
+
+
+def with_failures(rollout: Rollout, rows: Sequence[Mapping[str, Any]]) -> Rollout:
+    """Keep why the sites have failed: they now go back, and their next reports do not say it."""
+    texts = {
+        row["Name"]: "\n".join([row["Message"], *[row["Evidence"]] * (place < EVIDENCE_MAX)])
+        for place, row in enumerate(rows[:FAILURES_MAX])
+    }
+    return replace(rollout, message=by_cause(rows), failures=frozendict(texts))
