@@ -105,9 +105,12 @@ class Alerting:
         found = _kept(tracked, self._alerts)
         return {name: one.tracker.failure for name, one in found.items() if one.tracker.failure}
 
-    def recovered(self, name: str) -> None:
+    def tested(self, name: str, error: str) -> None:
+        self._track(self._manager.term)  # the alert may be newer than the last look
         for one in self._swarm.get(name), self._outages.get(name):
-            if one is not None:
+            if one is not None and error:
+                one.tracker.test_failed(error, time.time())
+            elif one is not None:
                 one.tracker.recovered()
 
     def claim(self, name: str) -> dict[str, Any]:

@@ -10,19 +10,19 @@ leader sends only what the last one has not.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import replace
 
 from swarmlet.api.backend import AlertFailure
-from swarmlet.api.monitoring.messages import Message, has_news
+from swarmlet.api.monitoring.messages import Message, has_news, site_and_fault
 from swarmlet.api.monitoring.site import Condition, Severity
 from swarmlet.model import Alert, AlertState, Incident
 from swarmlet.util.records import dataclass
 from swarmlet.util.texts import shortened
 
 #: Incidents of one alert, by severity: warnings leave room for what is critical.
-INCIDENTS_MAX = {Severity.WARNING: 64, Severity.CRITICAL: 96}
-TEXT_CHARACTERS_MAX = 400
+INCIDENTS_MAX = {Severity.WARNING: 256, Severity.CRITICAL: 320}
+TEXT_BYTES_MAX = 400
 #: The bounds of settle_seconds().
 SETTLE_MIN, SETTLE_MAX = 5.0, 60.0
 #: A condition flaps if it comes back within so many seconds. Each time, it must then be gone four
@@ -43,8 +43,21 @@ def look_seconds(alert: Alert) -> float:
 
 
 def is_silenced(alert: Alert, condition: str, wall: float) -> bool:
-    patterns = "", condition, condition.partition("/")[0]
+    """By a silence for everything, for its kind, for its ID, or on a hub for its site."""
+    parts = condition.split("/")
+    patterns = ("/".join(parts[:count]) for count in range(len(parts) + 1))
     return any(alert.silences.get(pattern, 0.0) > wall for pattern in patterns)
+
+
+def _short(text: str) -> str:
+    fits = text.encode(errors="replace")[:TEXT_BYTES_MAX].decode(errors="ignore")
+    return shortened(text, len(fits))
+
+
+def _unknown_sites(conditions: Iterable[Condition]) -> set[str]:
+    """The sites that cannot tell a hub all of their problems now."""
+    pairs = (site_and_fault(one.id) for one in conditions)
+    return {site for site, fault in pairs if fault in ("site-silent", "no-leader", "no-daemon")}
 
 
 class Tracker:
@@ -58,13 +71,15 @@ class Tracker:
         self._gone_since: dict[str, float] = {}
         self._flaps: dict[str, tuple[float, float]] = {}  # when it cleared, and after what delay
         self._unlisted = 0
+        self._coming: set[str] = set()  # faults of sites that are about to be news
+        self._held_since = math.inf
         self._sent_at = self._news_at = self._retry_at = -math.inf
 
     def observe(
         self, alert: Alert, conditions: Iterable[Condition], now: float, wall: float
     ) -> None:
         # A receiver cannot be told that it fails.
-        own = f"alert-failing/{alert.id}"
+        own, conditions = f"alert-failing/{alert.id}", list(conditions)
         present = {c.id: c for c in conditions if c.severity >= alert.severity and c.id != own}
         self._seen_since = {
             (id_, level): self._seen_since.get((id_, level), now)
@@ -72,7 +87,7 @@ class Tracker:
             for level in INCIDENTS_MAX
             if alert.severity <= level <= condition.severity
         }
-        self._close(alert, present.keys(), now, wall)
+        self._close(alert, present.keys(), _unknown_sites(conditions), now, wall)
         self._unlisted = 0
         lasted = {  # the worse level comes last, and stays
             id_: (level, wall - (now - since))
@@ -81,10 +96,21 @@ class Tracker:
         }
         for id_, (level, since) in lasted.items():
             self._open(present[id_], level, since)
-
-    def _close(self, alert: Alert, present: Iterable[str], now: float, wall: float) -> None:
         ongoing = {one.condition for one in self.state.incidents if not one.completed_at}
-        self._gone_since = {id_: self._gone_since.get(id_, now) for id_ in ongoing - set(present)}
+        coming = (present.keys() - ongoing) | (self._gone_since.keys() & ongoing)
+        faults = {site_and_fault(id_)[1] for id_ in coming if not is_silenced(alert, id_, wall)}
+        self._coming = faults - {""}
+
+    def _close(
+        self, alert: Alert, present: Iterable[str], unknown: Container[str], now: float, wall: float
+    ) -> None:
+        """A problem of a site that is *unknown* has not ended only because it is not reported."""
+        ongoing = {one.condition for one in self.state.incidents if not one.completed_at}
+        self._gone_since = {
+            id_: self._gone_since.get(id_, now)
+            for id_ in ongoing - set(present)
+            if id_.startswith("site-silent/") or site_and_fault(id_)[0] not in unknown
+        }
         self._flaps = {
             id_: flap
             for id_, flap in self._flaps.items()
@@ -111,9 +137,9 @@ class Tracker:
         new = replace(
             old or Incident(id=f"{condition.id}@{since:.0f}", condition=condition.id, since=since),
             severity=int(level),
-            summary=shortened(condition.summary, TEXT_CHARACTERS_MAX),
-            cause=shortened(condition.cause, TEXT_CHARACTERS_MAX),
-            command=shortened(condition.command, TEXT_CHARACTERS_MAX),
+            summary=_short(condition.summary),
+            cause=_short(condition.cause),
+            command=_short(condition.command),
         )
         if old is not None:
             self._replace(old, new)
@@ -141,7 +167,11 @@ class Tracker:
             for one in self.state.incidents
             if has_news(one) and not is_silenced(alert, one.condition, wall)
         )
-        if news and now >= self._news_at + settle_seconds(alert):
+        # One fault at many sites does not reach the hub at one moment: wait a while for the rest.
+        self._held_since = min(self._held_since, now) if news else math.inf
+        is_partial = any(site_and_fault(one.condition)[1] in self._coming for one in news)
+        is_held = is_partial and now < self._held_since + settle_seconds(alert)
+        if news and not is_held and now >= self._news_at + settle_seconds(alert):
             return Message(news, self.state.dropped, self._unlisted)
         # One look early rather than late, since the receiver counts the seconds.
         is_time = now + look_seconds(alert) > self._sent_at + alert.heartbeat
@@ -152,6 +182,7 @@ class Tracker:
         self._sent_at = now
         if not message.incidents:
             return
+        self._held_since = math.inf
         self._news_at, sent = now, {one.id: one for one in message.incidents}
         incidents = tuple(
             replace(one, told=sent[one.id].severity) if one.id in sent else one
@@ -164,6 +195,10 @@ class Tracker:
         before = self.failure or AlertFailure(error, wall, 0)
         self.failure = AlertFailure(error, before.since, before.attempts + 1)
         self._retry_at = now + min(RETRY_MIN * 2 ** min(before.attempts, 16), RETRY_MAX)
+
+    def test_failed(self, error: str, wall: float) -> None:
+        """It shows until a message arrives, but holds none back, and raises no condition."""
+        self.failure = replace(self.failure or AlertFailure(error, wall, 1), error=error)
 
     def recovered(self) -> None:
         """The receiver has taken a message, which may have been a test."""

@@ -85,15 +85,17 @@ async def test_a_test_message_and_a_failing_receiver(api, tmp_path):
         await add(api, URL=f"http://{address}/s3cret")
         assert (await api.call("POST", f"{PATH}/shop/test")).status == 204
         assert [(one["Type"], one["Node"]) for one in hook.messages()] == [("test", "h1")]
-        hook.answer_with(404)
+        hook.answer_with(400, "no such channel: ")
+        alerting = api.fake.nodes[H1].alerting = Mock(**{"failures.return_value": {}})
         refusal = await api.call("POST", f"{PATH}/shop/test")
-    assert (refusal.status, refusal.message[-10:]) == (502, "status 404")
+    error = "the receiver has answered with status 400: no such channel: /xxxxx"
+    assert (refusal.status, refusal.message) == (502, f"alert shop: {error}")
+    alerting.tested.assert_called_once_with("shop", error)
 
     async def reported():
         conditions = (await api.call("GET", "/swarmlet/status")).json["Conditions"]
         return [one["Cause"] for one in conditions if one["ID"] == "alert-failing/shop"]
 
-    alerting = api.fake.nodes[H1].alerting = Mock()
     alerting.failures.return_value = {"shop": AlertFailure("no route", 1e9, 1)}
     shown = (await api.call("GET", f"{PATH}/shop")).json
     assert (shown["State"], shown["Failure"]["Error"]) == ("failing", "no route")

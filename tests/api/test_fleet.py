@@ -241,7 +241,7 @@ async def test_reports_are_bounded_become_conditions_and_are_not_stored(fleet):
     assert (first["Name"], len(first["Conditions"])) == ("loud", CONDITIONS_MAX)
     assert first["Conditions"][0]["Summary"] == " [2J" + "x" * 195 + "…"
     found = {one["ID"] for one in (await fleet.ask("GET", "/swarmlet/status"))["Conditions"]}
-    assert {one for one in found if "site" in one} == {"site-unwell/loud", "site-silent/odd"}
+    assert {one for one in found if "site" in one} == {"site-unwell/loud/x", "site-silent/odd"}
     assert fleet.api.fake.cluster.state.index == index
 
 

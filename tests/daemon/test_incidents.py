@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from swarmlet.api.fleet.conditions import _conditions_of
 from swarmlet.api.monitoring.messages import write_message
 from swarmlet.api.monitoring.site import Condition, Severity
 from swarmlet.cluster.state import CHANGE_BYTES_MAX
@@ -133,7 +134,7 @@ def test_messages_wait_for_the_uplink_within_a_bound():
     leader, long = Leader(), "🐝" * 5000
     assert leader.run(100, condition()) == [FIRING]
     leader.has_uplink = False
-    for number in range(200):
+    for number in range(300):
         leader.run(100, condition(f"job-failed/{number}", text=long))
     leader.run(100)
     assert leader.attempts < leader.now / 100
@@ -143,17 +144,17 @@ def test_messages_wait_for_the_uplink_within_a_bound():
     events = leader.run(10)
     kept = INCIDENTS_MAX[WARNING] - 1
     assert events[0] == RESOLVED
-    assert events[-2:] == [("firing", "job-failed/199"), ("resolved", "job-failed/199")]
-    assert (len(events), leader.received[-1][1]["Omitted"]) == (1 + 2 * kept, 200 - kept)
+    assert events[-2:] == [("firing", "job-failed/299"), ("resolved", "job-failed/299")]
+    assert (len(events), leader.received[-1][1]["Omitted"]) == (1 + 2 * kept, 300 - kept)
     assert (leader.stored, leader.tracker.failure) == (AlertState(), None)
 
 
 def test_warnings_leave_room_for_what_is_critical_and_all_fit_into_a_change():
     leader, long = Leader(), "🐝" * 5000
-    warnings = [condition(f"job-failed/{n}", text=long) for n in range(200)]
+    warnings = [condition(f"job-failed/{n:063}", text=long) for n in range(400)]
     assert len(leader.run(100, *warnings)) == INCIDENTS_MAX[WARNING]
-    assert leader.received[0][1]["Omitted"] == 200 - INCIDENTS_MAX[WARNING]
-    worse = [condition(f"proxy-down/{n}", CRITICAL, long) for n in range(200)]
+    assert leader.received[0][1]["Omitted"] == 400 - INCIDENTS_MAX[WARNING]
+    worse = [condition(f"proxy-down/{n}", CRITICAL, long) for n in range(400)]
     assert ("firing", "proxy-down/0") in leader.run(100, *warnings, *worse)
     assert len(pack(leader.stored)) < CHANGE_BYTES_MAX
 
@@ -241,3 +242,59 @@ def test_one_manager_reports_the_loss_of_the_leader_and_its_end(seed):
 def test_managers_that_do_not_reach_each_other_report_it_each():
     received = lose_the_leader(random.Random(1), [[0, 1], [2, 3]], with_uplink=range(4))
     assert Counter(status for _, status in received) == {"firing": 2, "resolved": 2}
+
+
+def at_site(name, *ids, verdict="warning"):
+    """The hub's conditions for a site that reports these."""
+    problems = [{"ID": id_, "Severity": "warning", "Summary": id_, "Cause": ""} for id_ in ids]
+    return list(
+        _conditions_of({"Name": name, "Verdict": verdict, "Conditions": problems, "LastSeen": None})
+    )
+
+
+def test_a_problem_that_lasts_at_a_site_hides_no_later_one():
+    hub, down, failed = Leader(), "site-unwell/a/node-down/h2", "site-unwell/a/backup-failed"
+    assert hub.run(HOUR, *at_site("a", "node-down/h2")) == [("firing", down)]
+    assert hub.run(HOUR, *at_site("a", "node-down/h2", "backup-failed")) == [("firing", failed)]
+    assert hub.run(HOUR, *at_site("a", "node-down/h2")) == [("resolved", failed)]
+    silenced = Leader(silences={"site-unwell/a": WALL + HOUR})
+    assert silenced.run(600, *at_site("a", "backup-failed"), *at_site("ab", "backup-failed")) == [
+        ("firing", "site-unwell/ab/backup-failed")
+    ]
+
+
+def test_the_problems_of_a_site_that_falls_silent_are_not_resolved():
+    hub = Leader()
+    hub.run(HOUR, *at_site("a", "backup-failed"))
+    assert hub.run(HOUR, *at_site("a", verdict="silent")) == [("firing", "site-silent/a")]
+    assert hub.run(HOUR, *at_site("a", "backup-failed")) == [("resolved", "site-silent/a")]
+
+
+def test_one_fault_at_30_sites_is_one_message_and_its_end_another():
+    hub = Leader()
+    sites = [at_site(f"shop{n:02}", f"node-down/till{n}", "quorum-at-risk") for n in range(30)]
+    for count in 5, 12, 29:  # the reports arrive over half a minute
+        hub.run(10, *(one for site in sites[:count] for one in site))
+    assert len(hub.run(HOUR, *(one for site in sites for one in site))) == 60
+    for count in 20, 3:
+        hub.run(10, *(one for site in sites[:count] for one in site))
+    assert len(hub.run(HOUR)) == 60
+    first, last = (message for _, message in hub.received)
+    assert first["Title"].startswith("[shop] Warning at 30 sites, such as: site shop00: node-down")
+    assert last["Title"].startswith("[shop] Resolved at 30 sites")
+    assert first["Text"].count("The sites are shop00, shop01, ") == first["Text"].count("$ ") == 2
+
+
+def test_a_site_that_flaps_holds_the_news_of_another_back_for_a_minute_at_most():
+    hub, lasting = Leader(), at_site("a", "backup-failed")
+    for turn in range(14):
+        hub.run(10, *lasting, *at_site(f"b{turn}", "backup-failed"))
+    assert [event["Subject"] for event in hub.events()] == ["a/backup-failed"]
+
+
+def test_a_failed_test_shows_until_a_message_arrives_and_holds_none_back():
+    leader = Leader()
+    leader.tracker.test_failed("status 400: no such channel", WALL)
+    leader.run(HOUR)
+    assert leader.tracker.failure.error == "status 400: no such channel"
+    assert (leader.run(70, condition()), leader.tracker.failure) == ([FIRING], None)

@@ -96,7 +96,8 @@ async def test_no_failure_shows_an_argument_or_a_value(tmp_path, nursery):
         (hub.folder / "compose.yaml").write_text(json.dumps({"services": {"web": web}}))
         await hub(f"swarmlet fleet update --env-add KEY={MARK} shop")
         assert "not found" in await hub("swarmlet fleet deploy sale", code=1, within=180)
-        for condition in "service-replicas/app_hook", "site-unwell/shop", "rollout-halted/sale":
+        hook_fails = "service-replicas/app_hook"
+        for condition in hook_fails, f"site-unwell/shop/{hook_fails}", "rollout-halted/sale":
             await eventually(partial(hook.told, condition), within=90)
 
         # Only an admin sees what a check has printed.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -16,6 +17,8 @@ _NO_REPORT: Mapping[str, Any] = frozendict(
 )
 #: The order of a list: sites with problems come first.
 VERDICTS = "critical", "silent", "warning", "well"
+#: Of the ID that a site gives a condition, which the hub's alerts store.
+ID_CHARACTERS_MAX = 100
 
 
 def write_site(site: FleetSite, process: Mapping[str, Any], now: float) -> dict[str, Any]:
@@ -59,7 +62,8 @@ def fleet_conditions(view: View, process: Mapping[str, Any]) -> Iterator[Conditi
         summary = "the hub accepts no sites"
         yield Condition("fleet-hub", "", Severity.CRITICAL, summary, error, command)
     else:
-        yield from filter(None, map(_condition_of, write_sites(view, process)))
+        for site in write_sites(view, process):
+            yield from _conditions_of(site)
         links = sorted(process.get("Sites", {}).items())
         yield from (
             _duplicate(name, f"site {name}") for name, one in links if one.get("OriginalRuns")
@@ -78,18 +82,24 @@ def _duplicate(name: str, title: str) -> Condition:
     return Condition("site-duplicate", name, Severity.WARNING, summary, cause, command)
 
 
-def _condition_of(site: Mapping[str, Any]) -> Condition | None:
+def _conditions_of(site: Mapping[str, Any]) -> Iterator[Condition]:
+    """One for each problem of the site, so that one that lasts for days hides no later one."""
     name, verdict = site["Name"], site["Verdict"]
     if verdict == "silent":
         seen = site["LastSeen"] and f"it was last seen at {site['LastSeen'][:19]}Z"
         cause = seen or "it has not connected since the hub's leader started"
         summary, command = f"site {name} is silent", f"swarmlet fleet status  # on {name}"
-        return Condition("site-silent", name, Severity.WARNING, summary, cause, command)
-    if verdict == "well":
-        return None
-    cause = "; ".join(
-        [one["Summary"] for one in site["Conditions"] if one["Severity"] != "note"][:3]
-    )
-    summary = f"site {name} {'is critical' if verdict == 'critical' else 'has a warning'}"
+        yield Condition("site-silent", name, Severity.WARNING, summary, cause, command)
+        return
     command = f"swarmlet --site {name} status"
-    return Condition("site-unwell", name, Severity[verdict.upper()], summary, cause, command)
+    problems = {
+        re.sub(r"[^!-~]", "_", one["ID"][:ID_CHARACTERS_MAX]): one
+        for one in site["Conditions"]
+        if one["Severity"] != "note"
+    }
+    for id_, one in problems.items():
+        severity, summary = Severity[one["Severity"].upper()], f"site {name}: {one['Summary']}"
+        yield Condition("site-unwell", f"{name}/{id_}", severity, summary, one["Cause"], command)
+    if verdict != "well" and not problems:
+        summary, cause = f"site {name} is not well", "it names no problem that this hub knows"
+        yield Condition("site-unwell", name, Severity[verdict.upper()], summary, cause, command)

@@ -120,10 +120,11 @@ async def remove(call: Call) -> None:
 async def send_test(call: Call) -> Answer:
     alert, found = _find(call), verdict(assess(await site_of_leader(call)))
     here = call.node.status
-    if error := await deliver(alert.url, write_test(alert.id, here.cluster_id, here.name, found)):
-        raise ApiError(502, f"alert {alert.id}: {error}")
+    error = await deliver(alert.url, write_test(alert.id, here.cluster_id, here.name, found))
     if call.node.alerting is not None:
-        call.node.alerting.recovered(alert.id)
+        call.node.alerting.tested(alert.id, error)
+    if error:
+        raise ApiError(502, f"alert {alert.id}: {error}")
     return Response(204)
 
 
