@@ -6,8 +6,10 @@ import io
 import json
 import logging
 import os
+import re
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from importlib.util import find_spec
 from typing import Any
 from urllib.parse import urlsplit
@@ -16,11 +18,15 @@ lazy import apprise
 lazy import trio
 
 from swarmlet import VERSION
+from swarmlet.addons.alerts.chats import body_for
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.proxies import login_in, setting
 from swarmlet.model.alerts import WEBHOOKS, scheme_of, without_secrets
 lazy from swarmlet.files.tlskeys import default_context
-lazy from swarmlet.images.http import HttpClient
+lazy from swarmlet.images.http import HttpClient, Response
+
+#: How much of a refusal is read, and for how long.
+REASON_BYTES_MAX, REASON_SECONDS = 4096, 3.0
 
 
 def send(url: str, message: Mapping[str, Any] | None) -> str:
@@ -36,14 +42,29 @@ async def _post(url: str, message: Mapping[str, Any]) -> str:
         headers["authorization"] = login
     client = HttpClient(lambda _: default_context(), advice="add its CA to those of each manager")
     try:
-        body = json.dumps(message).encode()
+        body = json.dumps(body_for(url, message)).encode()
         async with client.request("POST", url, headers, body, is_secret=True) as response:
             status = response.status
+            reason = await _reason_in(response) if 400 <= status < 500 else ""
     except RegistryError as exc:
         return without_secrets(str(exc), url)
     finally:
         await client.aclose()
-    return "" if 200 <= status < 300 else f"the receiver has answered with status {status}"
+    error = "" if 200 <= status < 300 else f"the receiver has answered with status {status}"
+    return f"{error}: {without_secrets(reason, url)}" if reason else error
+
+
+async def _reason_in(response: Response) -> str:
+    """The beginning of the text of a refusal."""
+    data = b""
+    with trio.move_on_after(REASON_SECONDS), suppress(RegistryError):
+        async for chunk in response.chunks:
+            if len(data := data + chunk) >= REASON_BYTES_MAX:
+                break
+    text = data.decode(errors="replace")
+    if "html" in response.headers.get("content-type", ""):
+        text = re.sub(r"(?s)<(style|script).*?</\1>|<[^>]*>", " ", text)
+    return " ".join("".join(c if c.isprintable() else " " for c in text).split())
 
 
 def _notify(url: str, message: Mapping[str, Any] | None) -> str:
@@ -56,11 +77,13 @@ def _notify(url: str, message: Mapping[str, Any] | None) -> str:
     logging.basicConfig(stream=log, level=logging.WARNING, format="%(message)s", force=True)
     asset = apprise.AppriseAsset(app_id="swarmlet", app_desc="swarmlet", async_mode=False)
     service = apprise.Apprise.instantiate(url, asset=asset)
+    if service is not None and service.overflow_mode == apprise.OverflowMode.UPSTREAM:
+        service.overflow_mode = apprise.OverflowMode.TRUNCATE  # or a long one is never accepted
     if service is None:
         failure = "Apprise does not accept the URL"
     elif message is None or apprise.Apprise(service).notify(
         title=message["Title"],
-        body=message["Text"][: service.body_maxlen or None],  # or it would never be accepted
+        body=message["Text"],
         body_format=apprise.NotifyFormat.TEXT,
         notify_type=_type_of(message),
     ):

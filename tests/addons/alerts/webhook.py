@@ -16,8 +16,8 @@ class Webhook:
         self._requests, self._status = Path(directory, "requests"), Path(directory, "status")
         self._requests.touch()
 
-    def answer_with(self, status):
-        self._status.write_text(str(status))
+    def answer_with(self, status, reason=""):
+        self._status.write_text(f"{status} {reason}")
 
     def requests(self):
         return [json.loads(line) for line in self._requests.read_text().split("\n")[:-1]]
@@ -31,16 +31,19 @@ class Webhook:
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self):
                 body = self.rfile.read(int(self.headers["Content-Length"])).decode()
-                status = int(status_file.exists() and status_file.read_text()) or 200
+                code, _, reason = (
+                    status_file.read_text() if status_file.exists() else ""
+                ).partition(" ")
+                status, text = int(code or 200), (reason + self.path).encode()
                 if status == 200:
                     headers = {name.lower(): value for name, value in self.headers.items()}
                     request = {"path": self.path, "headers": headers, "body": body}
                     with requests.open("a") as file:
                         file.write(json.dumps(request) + "\n")
                 self.send_response(status)
-                self.send_header("Content-Length", str(len(self.path)))
+                self.send_header("Content-Length", str(len(text)))
                 self.end_headers()
-                self.wfile.write(self.path.encode())  # as servers do that quote what they refuse
+                self.wfile.write(text)  # as servers do that quote what they refuse
 
             def log_message(self, *_):
                 pass
@@ -49,10 +52,12 @@ class Webhook:
 
 
 @contextmanager
-def on_loopback(directory):
-    """Yield a webhook and its address."""
+def on_loopback(directory, tls=None):
+    """Yield a webhook and its address. *tls* is an SSLContext."""
     hook = Webhook(directory)
     with hook.server("127.0.0.1", 0) as server:
+        if tls is not None:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
             yield hook, f"127.0.0.1:{server.server_port}"
