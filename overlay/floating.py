@@ -62,15 +62,20 @@ def find_places(addresses: Iterable[IPAddress], naming: Naming) -> dict[IPAddres
             for family in (socket.AF_INET, socket.AF_INET6)
             for row in netlink.each_address(sock, family, link_local=False)
         ]
+        subnets = [
+            (index, ip_network((own, length), strict=False)) for index, length, own, _, _ in present
+        ]
+        # An address from DHCPv6 has no prefix: only a route says what is on the link (RFC 5942).
+        routes = netlink.read_routes(sock, family=socket.AF_INET6)
+        subnets += [(index, net) for index, net, is_link in routes if is_link and net.prefixlen]
         for address in addresses:
             same = [row for row in present if row[2] == address]
             leased = {
                 index for index, length, own, _, flags in same if _is_lease(own, length, flags)
             }
             found = []
-            for index, length, own, _, _ in present:
-                subnet = ip_network((own, length), strict=False)
-                if index not in names or length == own.max_prefixlen or address not in subnet:
+            for index, subnet in subnets:
+                if index not in names or subnet.num_addresses == 1 or address not in subnet:
                     continue
                 request = Message(netlink.RTM_GETLINK, 0, IFINFO.pack(0, 0, index, 0, 0))
                 flags = IFINFO.unpack_from(sock.ask(request))[3]
@@ -129,35 +134,54 @@ def announce(address: IPAddress, place: Place) -> None:
             wire.sendto(arp.gratuitous_reply(mac, address), arp.to(place.name))
 
 
-def probe(address: IPAddress, place: Place, seconds: float) -> bool:
-    """Whether another machine on the LAN answers at the address within so many *seconds*."""
+def probe(address: IPAddress, place: Place, seconds: float) -> str:
+    """Return the MAC of another machine that answers at the address within *seconds*, or ""."""
     with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as wire:
         wire.bind((place.name, arp.ETH_P_ARP if address.version == 4 else 0))
         mac = wire.getsockname()[4]
         if address.version == 4:
             # Without a sender's address it changes no machine's cache (RFC 5227, section 2.1.1).
             request, to = arp.request(mac, type(address)(0), address), arp.to(place.name)
-            return _ask(wire, request, to, lambda got: arp.is_reply_of(got, address), seconds)
+
+            def sender_of(got: bytes) -> str:
+                # A host answers for its addresses on all of its interfaces that are on the LAN.
+                is_answer = arp.is_reply_of(got, address) and got[8:14] not in _own_macs()
+                return got[8:14].hex(":") if is_answer else ""
+
+            return _ask(wire, request, to, sender_of, seconds)
     with socket.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, place.name.encode())
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
         head = struct.pack("!B7x", NEIGHBOUR_SOLICITATION)
         request = head + address.packed + bytes([SOURCE_MAC, 1]) + mac
         group = str(IPv6Address(SOLICITED_NODES + address.packed[13:]))
 
-        def is_answer(got: bytes) -> bool:
-            return got[:1] == bytes([arp.NEIGHBOUR_ADVERTISEMENT]) and got[8:24] == address.packed
+        def advertiser_of(got: bytes) -> str:
+            is_answer = (
+                got[:1] == bytes([arp.NEIGHBOUR_ADVERTISEMENT]) and got[8:24] == address.packed
+            )
+            return (got[26:32].hex(":") or "unknown") if is_answer and got[26:32] != mac else ""
 
-        return _ask(sock, request, (group, 0, 0, place.index), is_answer, seconds)
+        return _ask(sock, request, (group, 0, 0, place.index), advertiser_of, seconds)
+
+
+def _own_macs() -> set[bytes]:
+    macs = set()
+    for _, name in socket.if_nameindex():
+        with suppress(OSError), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as wire:
+            wire.bind((name, 0))
+            macs.add(wire.getsockname()[4])
+    return macs
 
 
 def _ask(
     sock: socket.socket,
     request: bytes,
     to: tuple[object, ...],
-    is_answer: Callable[[bytes], bool],
+    sender_of: Callable[[bytes], str],
     seconds: float,
-) -> bool:
+) -> str:
     for _ in range(REQUESTS):
         sock.settimeout(seconds)
         sock.sendto(request, to)
@@ -165,6 +189,6 @@ def _ask(
         with suppress(TimeoutError):
             while (left := until - time.monotonic()) > 0:
                 sock.settimeout(left)
-                if is_answer(sock.recv(128)):
-                    return True
-    return False
+                if sender := sender_of(sock.recv(128)):
+                    return sender
+    return ""

@@ -229,16 +229,17 @@ def each_address(
 
 
 def read_routes(
-    sock: NetlinkSocket, keep: Keep | None = None
+    sock: NetlinkSocket, keep: Keep | None = None, family: int = socket.AF_INET
 ) -> Iterator[tuple[int, IPNetwork, bool]]:
-    """Return of each IPv4 route, in any table, its link's index (0: none), its destination, and
+    """Return of each route, in any table, its link's index (0: none), its destination, and
     whether that is on the link. Not of those to this host itself, and of broadcasts."""
-    for body in sock.dump(RTM_GETROUTE, RTMSG.pack(socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0), keep):
-        _, length, _, _, _, _, _, kind, _ = RTMSG.unpack_from(body)
-        if kind in (RTN_LOCAL, RTN_BROADCAST, RTN_ANYCAST, RTN_MULTICAST):
+    anywhere = bytes(4 if family == socket.AF_INET else 16)
+    for body in sock.dump(RTM_GETROUTE, RTMSG.pack(family, 0, 0, 0, 0, 0, 0, 0, 0), keep):
+        found, length, _, _, _, _, _, kind, _ = RTMSG.unpack_from(body)
+        if found != family or kind in (RTN_LOCAL, RTN_BROADCAST, RTN_ANYCAST, RTN_MULTICAST):
             continue
         values = attributes(body[RTMSG.size :])
-        destination = ipaddress.ip_network((values.get(RTA_DST, bytes(4)), length))
+        destination = ipaddress.ip_network((values.get(RTA_DST, anywhere), length))
         index = number(values.get(RTA_OIF))
         yield index, destination, bool(index) and RTA_GATEWAY not in values
 

@@ -139,6 +139,7 @@ class FloatingIpState:
     holders: tuple[tuple[str, str], ...]  # more than one only just after a partition
     standbys: tuple[tuple[str, str], ...]
     is_blocked: bool  # a standby has found that another machine answers at the address
+    has_conflict: bool = False  # the holder has found that
 
 
 class GossipState(Protocol):
@@ -559,8 +560,8 @@ class Alerting(Protocol):
 
     def failures(self) -> Mapping[str, AlertFailure]: ...
 
-    def recovered(self, name: str) -> None:
-        """A test message has arrived, so those that wait are sent at once."""
+    def tested(self, name: str, error: str) -> None:
+        """A test message has failed; or it has arrived, and those that wait are sent at once."""
         ...
 
     def claim(self, name: str) -> dict[str, Any]:
@@ -573,6 +574,14 @@ class Proxies(Protocol):
 
     def state_of(self, name: str) -> tuple[Proxy | None, str | None]:
         """Return its settings here; and why it does not serve, "" if it does, None if it starts."""
+        ...
+
+    def has_ingress(self) -> bool:
+        """Whether an ingress listens here, also one of `ingress serve`."""
+        ...
+
+    def recent_errors(self) -> dict[str, list[tuple[int, int]]]:
+        """By service, the ingress's requests and errors within each of requestcounts.WINDOWS."""
         ...
 
     def table(self, *, with_secrets: bool) -> dict[str, Any]:

@@ -56,7 +56,7 @@ def ls(app: App, format_: str, quiet: bool) -> None:
     rows = [
         {
             "Address": row["Address"],
-            "State": row["State"],
+            "State": "conflict" if row.get("Conflict") else row["State"],
             "Node": row["Holder"]["Name"] if row["Holder"] else "",
             "Standbys": str(len(row["Standbys"])),
         }

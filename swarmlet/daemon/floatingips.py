@@ -15,13 +15,14 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from ipaddress import ip_address
 
 import trio
 
 from overlay import floating
 from overlay.floating import Place
-from overlay.monitor import ADDRESSES, ADDRESSES_6, LINKS, messages, subscribed
+from overlay.monitor import ADDRESSES, ADDRESSES_6, LINKS, ROUTES_6, messages, subscribed
 from overlay.naming import Naming
 from overlay.rtnetlink import ROUTE
 from swarmlet.api.backend import FloatingIpState
@@ -45,6 +46,10 @@ FIRST_ANNOUNCEMENTS = 3
 EAGER_PROBES, PROBE_EVERY = 100, 5.0
 #: Seconds for which the address is left to other nodes after the kernel has refused something.
 FAILED_PAUSE = 10.0
+#: A holder asks the LAN at this interval whether another machine has the address too. Listening
+#: would not do, since replies go only to who has asked. A conflict takes so many answers in a row:
+#: two nodes have the address for a moment when a partition heals.
+CONFLICT_EVERY, CONFLICT_ANSWERS = 5.0, 2
 
 
 def claims_in(gossip: NodeGossip) -> dict[NodeId, dict[bytes, Claim]]:
@@ -67,6 +72,7 @@ def states_of(
             holders=tuple(sorted(holders, key=lambda node: -found[node].term)),
             standbys=tuple(sorted(found.keys() - holders, key=lambda node: node[1])),
             is_blocked=any(claim.stance is Stance.BLOCKED for claim in found.values()),
+            has_conflict=any(claim.has_conflict for claim in found.values()),
         )
         states.append(state)
     return states
@@ -78,7 +84,7 @@ def is_in_use(address: str) -> bool | None:
     with suppress(OSError):
         place = floating.find_places([ip], Naming()).get(ip)
         if place is not None and place.has_carrier:
-            return place.is_taken or floating.probe(ip, place, FIRST_PROBE_SECONDS)
+            return place.is_taken or bool(floating.probe(ip, place, FIRST_PROBE_SECONDS))
     return None
 
 
@@ -91,10 +97,11 @@ class _Address:
         #: Where the kernel has it.
         self.leased = place if place is not None and place.is_leased else None
         self.election = Election(node, text, holds=self.leased is not None)
-        self.renew_at = self.probe_at = self.failed_at = -math.inf
+        self.renew_at = self.probe_at = self.failed_at = self.checked_at = -math.inf
         self.lease_ends_at = math.inf
         self.announcements = 0  # that are still due at short intervals
         self.probes = 0  # in a row that found it in use
+        self.conflicts = 0  # checks in a row at which another machine answered too
 
     def is_usable(self, now: float) -> bool:
         place = self.place
@@ -106,12 +113,23 @@ class _Address:
 
     def release(self) -> None:
         if (place := self.leased) is not None:
+            self.conflicts = 0
             self.leased, self.renew_at, self.lease_ends_at = None, -math.inf, math.inf
             logger.info("floating IP released address=%s", self.ip)
             try:
                 floating.release(self.ip, place)
             except OSError as exc:  # its lease runs out
                 logger.warning("floating IP not removed address=%s reason=%s", self.ip, exc)
+
+    async def check(self, place: Place) -> None:
+        """Find out whether another machine answers at the address that this node holds."""
+        with suppress(OSError):  # the next renewal fails too
+            other = await trio.to_thread.run_sync(
+                floating.probe, self.ip, place, FIRST_PROBE_SECONDS
+            )
+            self.conflicts = self.conflicts + 1 if other and self.leased else 0
+            if self.conflicts == CONFLICT_ANSWERS:
+                logger.warning("floating IP has a conflict address=%s other=%s", self.ip, other)
 
     def fail(self, exc: OSError) -> None:
         logger.warning("floating IP left to other nodes address=%s reason=%s", self.ip, exc)
@@ -128,11 +146,13 @@ class FloatingIps:
         *,
         is_member: Callable[[NodeId], bool],
         shuts_down: Callable[[], bool],
+        has_ingress: Callable[[], bool],
     ) -> None:
         self._node = node
         self._gossip = gossip
         self._is_member = is_member
         self._shuts_down = shuts_down
+        self._has_ingress = has_ingress
         self._view: FloatingView | None = None
         self._addresses: dict[str, _Address] = {}
         self._misses: Counter[NodeId] = Counter()  # of the nodes that are watched
@@ -161,13 +181,14 @@ class FloatingIps:
     async def run(self) -> None:
         """Take part until cancelled."""
         self._is_stale = True
-        with subscribed(ROUTE, LINKS | ADDRESSES | ADDRESSES_6) as notices:
+        with subscribed(ROUTE, LINKS | ADDRESSES | ADDRESSES_6 | ROUTES_6) as notices:
             async with trio.open_nursery() as nursery:
                 while not self._has_ended:
                     rung = self._news.rung
                     self._is_stale |= bool(list(messages(notices)))
                     await self._look()
                     self._watch(nursery)
+                    self._check_conflicts(nursery)
                     with trio.move_on_after(TICK if self._addresses else math.inf):
                         await self._news.wait_beyond(rung)
 
@@ -212,14 +233,16 @@ class FloatingIps:
         now, silent, due, claims = trio.current_time(), self._silent, [], {}
         for text, one in self._addresses.items():
             is_able = bool(may_hold) and one.is_usable(now)
-            if one.election.step(now, is_able=is_able, silent=silent):
+            if one.election.step(
+                now, is_able=is_able, silent=silent, has_ingress=self._has_ingress()
+            ):
                 due.append(one)
             else:
                 one.probes, one.probe_at = 0, -math.inf
             if not one.election.holds:
                 one.release()
-            if one.election.claim is not None:
-                claims[text] = one.election.claim
+            if (claim := one.election.claim) is not None:
+                claims[text] = replace(claim, has_conflict=one.conflicts >= CONFLICT_ANSWERS)
         self._gossip.set_claims(pack_claims(claims))
         return due
 
@@ -242,13 +265,13 @@ class FloatingIps:
             for node in one.election.jury():
                 nursery.start_soon(ask, node)
             try:
-                is_in_use = await trio.to_thread.run_sync(
+                other = await trio.to_thread.run_sync(
                     floating.probe, one.ip, one.place, PROBE_SECONDS
                 )
             except OSError as exc:
                 one.fail(exc)
             else:
-                one.election.probed(is_in_use=is_in_use, answered=answered)
+                one.election.probed(is_in_use=bool(other), answered=answered)
             nursery.cancel_scope.cancel()
         one.probes += 1
         one.probe_at = trio.current_time() + (
@@ -272,6 +295,13 @@ class FloatingIps:
             await trio.to_thread.run_sync(floating.announce, one.ip, place)
         except OSError as exc:
             one.fail(exc)
+
+    def _check_conflicts(self, nursery: trio.Nursery) -> None:
+        now = trio.current_time()
+        for one in self._addresses.values():
+            if one.leased is not None and now >= one.checked_at + CONFLICT_EVERY:
+                one.checked_at = now
+                nursery.start_soon(one.check, one.leased)
 
     # Watching other nodes.
 

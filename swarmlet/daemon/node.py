@@ -640,6 +640,7 @@ class Node:
                 self.gossip,
                 is_member=lambda node: node in self._may,
                 shuts_down=lambda: self._network.surroundings.view.shuts_down,
+                has_ingress=lambda: self._proxies is not None and self._proxies.has_ingress(),
             )
         if self.floating is not None:
             self.floating.assign(view)

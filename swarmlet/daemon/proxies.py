@@ -132,6 +132,14 @@ class NodeProxies:
     def request_counts(self) -> list[tuple[str, RequestCounts]]:
         return [pair for follower in self._followers for pair in follower.counts.items()]
 
+    def has_ingress(self) -> bool:
+        return any(one.is_ingress and one.error == "" for one in self._followers)
+
+    def recent_errors(self) -> dict[str, list[tuple[int, int]]]:
+        now = trio.current_time()
+        recent = (pair for follower in self._followers for pair in follower.recent.items())
+        return {service: one.windows(now) for service, one in recent}
+
     # What they follow.
 
     def _check_told(self) -> None:
@@ -180,7 +188,9 @@ class NodeProxies:
         Raises ApiError.
         """
         self._check_told()
-        return partial(self._serve, Follower(name, self._agent.link.poke), with_secrets)
+        # The function gateway needs no secrets.
+        follower = Follower(name, self._agent.link.poke, is_ingress=with_secrets)
+        return partial(self._serve, follower, with_secrets)
 
     async def _serve(self, follower: Follower, with_secrets: bool, stream: trio.abc.Stream) -> None:
         if self._has_ended:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import signal
+from functools import partial
 
 import pytest
 
 from tests.e2e.cluster import Swarm, swarm
 from tests.lab import Host, eventually
+from tests.lab.network import CLIENT, mac
 
 pytestmark = pytest.mark.level5
 
@@ -123,3 +125,42 @@ async def test_a_floating_ip_is_held_by_one_healthy_node() -> None:
         assert await first.stop_daemon(signal.SIGPWR) == 0
         assert await holders([first], four) == []
         await served_by_one(s, [second], four)
+
+
+async def test_it_follows_the_ingress_on_a_lan_with_dhcpv6_and_reports_a_conflict() -> None:
+    async with swarm(1, 1) as s:
+        h1, client = s.first, s.lab.client
+        four = f"{h1.address.rpartition('.')[0]}.99"
+
+        async def wait_status(id_: str, *, is_there: bool = True) -> None:
+            look = partial(h1.run, "swarmlet", "status", "--format=json", check=False)
+            await eventually(look, until=lambda said: (f'"{id_}"' in said.stdout) == is_there)
+
+        # As DHCPv6 gives an address, and a router's advertisement the prefix.
+        await client("ip", "address", "add", "fd00:77::fe/64", "dev", "br0", "nodad")
+        for host in s.hosts:
+            own = f"fd00:77::{host.number}/128"
+            await host.run("ip", "address", "add", own, "dev", "eth0", "nodad")
+            await host.run("ip", "route", "add", "fd00:77::/64", "dev", "eth0", "proto", "ra")
+        await s.create("web", "--route", "/ 80")
+        await wait_status("route-unserved")
+        for address in (four, SIX):
+            await h1.run(*FLOATING, "add", address)
+
+        (first,) = await holders(s.hosts, four)
+        (front,) = (host for host in s.hosts if host is not first)
+        await h1.run("swarmlet", "node", "update", "--label-add=front=1", front.name)
+        await h1.run("swarmlet", "ingress", "enable", "--node-label=front")
+        for address in (four, f"[{SIX}]"):
+            await eventually(partial(client, "curl", "-sfg", "-m", "2", f"http://{address}/"))
+        await wait_status("route-unserved", is_there=False)
+        assert "conflict" not in (await h1.run(*FLOATING, "ls")).stdout
+
+        await client("ip", "address", "add", f"{four}/32", "dev", "br0")
+        await client("ip", "address", "add", f"{SIX}/128", "dev", "br0", "nodad")
+        for address in (four, SIX):
+            await wait_status(f"floating-ip-conflict/{address}")
+            assert f"address={address} other={mac(s.lab.number, CLIENT)}" in front.last_words(99)
+        await client("ip", "address", "del", f"{four}/32", "dev", "br0")
+        await wait_status(f"floating-ip-conflict/{four}", is_there=False)
+        assert await holders(s.hosts, four) == [front]

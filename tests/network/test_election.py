@@ -12,6 +12,7 @@ from swarmlet.daemon.gossip import own_facts, read_facts
 from swarmlet.model import NodeId
 from swarmlet.model.floatingips import FLOATING_IPS_MAX
 from swarmlet.network.election import (
+    INGRESS_GRACE,
     TERM_MAX,
     Claim,
     Election,
@@ -36,6 +37,7 @@ class Host:
     election: Election | None = None  # None while no daemon runs
     side: int = 0  # of a partition
     is_drained: bool = False
+    has_ingress: bool = False
     leased_until: float = -math.inf
     heard: dict[NodeId, Claim] = field(default_factory=dict)
     alive: set[NodeId] = field(default_factory=set)
@@ -100,7 +102,9 @@ class Lan:
 
     def _step(self, host: Host, election: Election, *, is_in_use: bool) -> None:
         silent = {node for node, count in host.misses.items() if count >= 2}
-        if election.step(self.now, is_able=not host.is_drained, silent=silent):
+        if election.step(
+            self.now, is_able=not host.is_drained, silent=silent, has_ingress=host.has_ingress
+        ):
             answered = [node for node in election.jury() if self._answers(host, node)]
             election.probed(is_in_use=is_in_use or self.has_stranger, answered=answered)
         host.leased_until = self.now + LEASE if election.holds else -math.inf
@@ -125,7 +129,7 @@ def test_after_any_faults_exactly_one_holder_remains(seed: int) -> None:
     for _ in range(3):
         for _ in range(15):
             host = lan.rng.choice(hosts)
-            match lan.rng.randrange(6):
+            match lan.rng.randrange(7):
                 case 0:
                     lan.cut_power(lan.rng.choice([host, *lan.holders]))
                 case 1:
@@ -137,12 +141,15 @@ def test_after_any_faults_exactly_one_holder_remains(seed: int) -> None:
                 case 4:
                     for one in hosts:
                         one.side = lan.rng.randrange(3)
+                case 5:
+                    host.has_ingress = not host.has_ingress
                 case _:
                     lan.heal()
             lan.run(lan.rng.uniform(0, 8))
         lan.heal()
         healthy = lan.rng.choice(hosts)
         healthy.is_drained = False
+        healthy.has_ingress = any(one.has_ingress for one in hosts)  # or it moves when one returns
         lan.start(healthy)
         holder = lan.settle()
         assert holder.election is not None
@@ -193,6 +200,27 @@ def test_a_dead_daemon_never_leaves_two_holders(seed: int) -> None:
     assert lan.settle() is not first
 
 
+@pytest.mark.parametrize("seed", SEEDS[:4])
+def test_a_node_whose_ingress_listens_is_preferred(seed: int) -> None:
+    lan = Lan(seed)
+    first = lan.settle()
+    second = lan.other_than(first)
+    second.has_ingress = True
+    assert lan.run(INGRESS_GRACE - 2) == {first}  # its own may be starting
+    assert lan.settle() is second
+    first.has_ingress = True
+    second.has_ingress = False  # it restarts
+    assert lan.run(5) == {second}
+    second.has_ingress = True
+    assert lan.run(CALM) == {second}
+
+    lan.cut_power(second)
+    lan.run(5 * STEP)
+    assert lan.holders == [first]
+    lan.cut_power(first)  # published ports still need the address
+    assert not lan.settle().has_ingress
+
+
 def test_an_address_that_another_machine_has_is_not_taken() -> None:
     lan = Lan(SEEDS[0])
     lan.has_stranger = True
@@ -202,7 +230,10 @@ def test_an_address_that_another_machine_has_is_not_taken() -> None:
 
 
 def test_claims_to_all_addresses_fit_into_gossip() -> None:
-    claims = {f"fd00::{n}": Claim(Stance.HOLDING, TERM_MAX) for n in range(FLOATING_IPS_MAX)}
+    claims = {
+        f"fd00::{n}": Claim(Stance.HOLDING, TERM_MAX, n % 2 == 1, n % 3 == 0)
+        for n in range(FLOATING_IPS_MAX)
+    }
     packed = own_facts(is_manager=True, booted_at=1.8e9, claims=pack_claims(claims))
     assert len(packed) + 48 <= FACTS_BYTES_MAX  # with room for the longest version
     facts = read_facts(packed)

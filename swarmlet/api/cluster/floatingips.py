@@ -48,6 +48,7 @@ def _write(one: FloatingIpState) -> dict[str, Any]:
     return {
         "Address": one.address,
         "State": "held" if holders else "in use" if one.is_blocked else "no node",
+        "Conflict": one.has_conflict,
         "Holder": holders[0] if holders else None,
         "Standbys": [{"ID": id_, "Name": name} for id_, name in one.standbys],
     }
