@@ -78,9 +78,11 @@ def _ask(app: App) -> dict[str, Any]:
             "Kind": "no-daemon",
             "Subject": "",
             "Severity": "critical",
-            "Summary": "the daemon cannot be reached",
+            "Summary": f"{f'site {app.site}' if app.site else 'the daemon'} cannot be reached",
             "Cause": str(exc),
-            "Command": "systemctl status swarmlet",
+            "Command": "swarmlet fleet ls  # on the hub"
+            if app.site
+            else "systemctl status swarmlet",
         }
         return {
             "Verdict": "critical",

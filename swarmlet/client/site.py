@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from swarmlet.client.sync import Client, ClientError, Unreachable
+from swarmlet.client.sync import Client, ClientError, Refused, Unreachable
 
 if TYPE_CHECKING:
     from _socket import socket
@@ -23,7 +23,8 @@ class SiteTransport:
         try:
             return self._hub().upgrade(f"/swarmlet/fleet/sites/{self._name}/connect")[0]
         except ClientError as exc:  # a refusal of the hub must not pass for one of the site
-            raise Unreachable(str(exc)) from None
+            is_mistake = isinstance(exc, Refused) and exc.status < 500  # such as an unknown name
+            raise (ClientError if is_mistake else Unreachable)(str(exc)) from None
 
     def failure(self) -> str:
         return f"the connection to site {self._name} has ended; see `swarmlet fleet ls`"

@@ -82,6 +82,8 @@ async def test_a_hub_and_its_sites() -> None:
         await hub.interrupt(f"{at} service logs -f one_web", after=b"made at the desk")
         assert "root (at the hub)" in await shop("swarmlet system history")
         assert "not found" in await hub("swarmlet --site nowhere ps", code=1)
+        unknown = await hub("swarmlet --site nowhere status", code=1)
+        assert ("not found" in unknown, "daemon" in unknown) == (True, False)
         assert "only to view" in await hub("swarmlet --site ship fleet access full", code=1)
         assert south.name in await hub("swarmlet --site ship node ls")
 
