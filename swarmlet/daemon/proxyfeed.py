@@ -17,7 +17,7 @@ from typing import Any
 import trio
 
 from swarmlet.http.exchange import as_json
-from swarmlet.model.requestcounts import RequestCounts
+from swarmlet.model.requestcounts import RecentErrors, RequestCounts
 from swarmlet.util.httpstream import FAULTS
 
 #: Seconds between two tables: at least, and so many times what it took to make the last one.
@@ -31,11 +31,12 @@ SERVICES_MAX = 1000
 class Follower:
     """One proxy. *tell* is called when it has followed further."""
 
-    def __init__(self, name: str, tell: Callable[[], None]) -> None:
-        self.name, self._tell = name, tell
+    def __init__(self, name: str, tell: Callable[[], None], *, is_ingress: bool = False) -> None:
+        self.name, self._tell, self.is_ingress = name, tell, is_ingress
         #: Why it does not serve; "" if it does, and None until it has said.
         self.error: str | None = None
         self.counts: dict[str, RequestCounts] = {}  # by service
+        self.recent: dict[str, RecentErrors] = {}
         self._sent = self._confirmed = 0
         self._unsent: int | None = None  # what was applied before the changes that no table has yet
         self._marks: deque[tuple[int, int]] = deque()  # a version, and what was applied before it
@@ -94,8 +95,13 @@ class Follower:
             self._release()
         elif news["Counts"] is None:
             self.counts.pop(news["Service"], None)
+            self.recent.pop(news["Service"], None)
         elif len(self.counts) < SERVICES_MAX or news["Service"] in self.counts:
-            self.counts[str(news["Service"])] = RequestCounts.read(news["Counts"])
+            service, counts = str(news["Service"]), RequestCounts.read(news["Counts"])
+            self.counts[service] = counts
+            if service not in self.recent:
+                self.recent[service] = RecentErrors(counts)
+            self.recent[service].update(counts, trio.current_time())
 
     def _release(self) -> None:
         if self._marks and self._marks[0][0] <= self._confirmed:

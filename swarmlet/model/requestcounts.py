@@ -1,13 +1,18 @@
-"""What the ingress counts of one service's requests, and tells its daemon for /metrics. Pure."""
+"""What the ingress counts of one service's requests, and tells its daemon. Pure."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import deque
 from typing import Any, Final
 
 #: The upper bounds of the histogram, in seconds.
 BUCKETS: Final = 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0
 CLASSES: Final = "1xx", "2xx", "3xx", "4xx", "5xx"
+#: Seconds over which errors are counted: for a busy service, and for one with few requests.
+WINDOWS: Final = 30, 300
+#: Seconds within which the counts of RecentErrors are added up.
+STEP_SECONDS: Final = 5.0
 
 
 class RequestCounts:
@@ -38,3 +43,31 @@ class RequestCounts:
         counts.buckets = list(map(int, numbers[len(CLASSES) :]))
         counts.seconds = float(seconds)
         return counts
+
+
+class RecentErrors:
+    """How many of a service's latest requests were answered with 5xx."""
+
+    __slots__ = "_steps", "_totals"
+
+    def __init__(self, counts: RequestCounts) -> None:
+        """*counts* are of an unknown time: the ingress may be older than its daemon."""
+        self._totals = sum(counts.classes), counts.classes[-1]
+        self._steps: deque[tuple[float, int, int]] = deque(maxlen=int(WINDOWS[-1] / STEP_SECONDS))
+
+    def update(self, counts: RequestCounts, now: float) -> None:
+        before, self._totals = self._totals, (sum(counts.classes), counts.classes[-1])
+        is_same_step = self._steps and now - self._steps[-1][0] < STEP_SECONDS
+        at, requests, errors = self._steps.pop() if is_same_step else (now, 0, 0)
+        requests, errors = (
+            requests + self._totals[0] - before[0],
+            errors + self._totals[1] - before[1],
+        )
+        self._steps.append((at, requests, errors))
+
+    def windows(self, now: float) -> list[tuple[int, int]]:
+        """The requests and the errors within each of WINDOWS."""
+        within = ([step for step in self._steps if now - step[0] < seconds] for seconds in WINDOWS)
+        return [
+            (sum(step[1] for step in steps), sum(step[2] for step in steps)) for steps in within
+        ]

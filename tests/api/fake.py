@@ -232,6 +232,12 @@ class NoProxies:
     def state_of(self, name: str) -> tuple[None, None]:
         return None, None
 
+    def has_ingress(self) -> bool:
+        return False
+
+    def recent_errors(self) -> dict[str, list[tuple[int, int]]]:
+        return {}
+
     def table(self, *, with_secrets: bool) -> Any:
         raise ApiError(503, "this node does not know the routes")
 

@@ -21,10 +21,14 @@ from swarmlet.engine.host import is_low
 from swarmlet.identity import CertificateAuthority
 from swarmlet.manager.bindings import WAITS, Bindings
 from swarmlet.manager.hostconflicts import usable_host
+from swarmlet.manager.stacks import revision_id
 from swarmlet.model import (
+    Availability,
     BackupResult,
     BackupSchedule,
+    DeployState,
     End,
+    FollowedStack,
     NodeId,
     NodeSpec,
     Overlap,
@@ -37,6 +41,7 @@ from swarmlet.model import (
     RestartPolicy,
     Role,
     Schedule,
+    StackRevision,
     Table,
     TaskState,
     UpdatePhase,
@@ -45,6 +50,7 @@ from swarmlet.model import (
 from swarmlet.model.backups import undecided_text
 from swarmlet.model.objects import HostCertificate, Roots
 from swarmlet.model.replicatedvolumes import CopyReport, FileSystemReport, StorageReport
+from swarmlet.model.specs import NAMESPACE
 from tests.manager.test_hostconflicts import published
 from tests.manager.world import GIB, World, service_spec, with_task
 from tests.pages import DOCS
@@ -249,6 +255,61 @@ def test_replicas_that_fit_nowhere() -> None:
     assert state_of(world)[0] == "waiting"
 
 
+def test_replicas_that_stay_on_one_node_although_another_has_returned() -> None:
+    world = managers()
+    world.drain("n2")
+    world.drain("n3")
+    world.add_service(service_spec(replicas=2))
+    world.add_service(service_spec("single", replicas=1))
+    only_n1 = Placement(constraints=("node.id==n1",))
+    world.add_service(with_task(service_spec("kept", replicas=2), placement=only_n1))
+    world.tick(5)
+    assert found(world) == {}
+    world.drain("n3", Availability.ACTIVE)
+    assert "node n3 could take some" in only(world, "service-one-node/web", NOTE).cause
+
+
+def test_the_first_crash_has_its_last_log_line() -> None:
+    world = managers()
+    service = world.add_service(service_spec(replicas=1))
+    world.tick(5)
+    (task,) = world.running(service)
+    ended = {"exit_code": 3, "error": "exit (3)", "log_tail": ("starting", "no database")}
+    world.observe(task.id, TaskState.STARTING, **ended)
+    cause = only(world, "service-replicas/web", CRITICAL).cause
+    assert cause == "exit (3); last log line: no database"
+    assert only(world, "service-replicas/web", CRITICAL, is_masked=True).cause == "exit (3)"
+
+
+def test_a_followed_stack_whose_update_has_failed_still_runs() -> None:
+    world = managers()
+    world.write(FollowedStack(id="shop", source="fleet", error="2 has failed"))
+    assert "has nothing deployed" in only(world, "stack-follow/shop", WARNING).summary
+    world.add_service(replace(service_spec("shop_web"), labels={NAMESPACE: "shop"}))
+    world.tick(5)
+    assert "still runs what it had" in only(world, "stack-follow/shop", WARNING).summary
+
+
+def test_an_unfinished_stack_names_the_rollback_that_ends_it() -> None:
+    world = managers()
+
+    def revision(number: int, state: DeployState, **fields: Any) -> StackRevision:
+        id_ = revision_id("shop", number)
+        return StackRevision(id=id_, stack="shop", number=number, state=state, **fields)
+
+    def command() -> str:
+        return only(world, "stack-unfinished/shop", WARNING).command
+
+    world.write(revision(1, DeployState.FAILED))
+    assert command() == "swarmlet stack history shop"  # there is nothing to return to
+    good = {"content": b"kept", "images": ("busybox:1",)}
+    world.write(*(revision(number, DeployState.DEPLOYED, **good) for number in (2, 3)))
+    world.write(revision(4, DeployState.FAILED))
+    assert command() == "swarmlet stack rollback --to 3 shop"
+    world.write(revision(5, DeployState.FAILED, restores=2))
+    assert command() == "swarmlet stack rollback --to 2 shop"
+
+
 def test_a_crash_loop_lasts_while_the_replica_runs_between_crashes() -> None:
     world = managers()
     service = world.add_service(service_spec(replicas=1))
@@ -398,7 +459,8 @@ def test_backups_that_fail_or_are_not_made() -> None:
     assert found(world, is_masked=True) == {}
     failed = BackupResult(started_at=world.now, outcome="failed", message="no space")
     world.write(replace(schedule, last=failed))
-    assert only(world, "backup-failed", WARNING).cause == "no space"
+    condition = only(world, "backup-failed", WARNING)
+    assert (condition.cause, condition.command) == ("no space", "swarmlet backup now")
     partial = replace(failed, outcome="partial", message=undecided_text(["/srv/a"]))
     world.write(replace(schedule, last=partial, undecided=("/srv/a",), damaged=("b1",)))
     assert found(world) == {"backup-undecided": WARNING, "backup-damaged": WARNING}
@@ -448,7 +510,10 @@ def test_the_ingress_and_floating_ips() -> None:
     )
     free = FloatingIpState(address="10.0.0.9", holders=(), standbys=(), is_blocked=False)
     only(world, "floating-ip/10.0.0.9", CRITICAL, floating_ips=[free])
-    assert found(world, floating_ips=[replace(free, holders=(("n1", "n1"),))]) == {}
+    held = replace(free, holders=(("n1", "n1"),))
+    assert found(world, floating_ips=[held]) == {}
+    disputed = [replace(held, has_conflict=True)]
+    only(world, "floating-ip-conflict/10.0.0.9", CRITICAL, floating_ips=disputed)
 
 
 def test_many_problems_fit_on_a_screen_and_show_no_escape_codes() -> None:

@@ -18,7 +18,13 @@ PATH = "/swarmlet/stacks"
 #: Between two tries to fetch images.
 EVERY_SECONDS = 10.0
 #: Conditions that say that a deployed stack is not healthy.
-UNHEALTHY = "service-replicas", "service-crash-loop", "service-update", "stack-unfinished"
+UNHEALTHY = (
+    "service-replicas",
+    "service-crash-loop",
+    "service-update",
+    "stack-unfinished",
+    "route-errors",
+)
 
 
 class Stacks:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import dataclasses
 import ssl
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -27,6 +28,7 @@ from swarmlet.api.cluster.lookup import find_service
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import VIEWER, Right
+from swarmlet.api.monitoring.site import ProxyState
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
@@ -35,7 +37,8 @@ from swarmlet.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.manager import levels
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.kinds import Delete
-from swarmlet.model import Node, Proxy, Replicated, Table
+from swarmlet.manager.view import View
+from swarmlet.model import Node, NodeId, Proxy, Replicated, Role, Table
 from swarmlet.model.issuers import missing_library
 from swarmlet.model.proxies import (
     DASHBOARD,
@@ -112,7 +115,7 @@ async def inspect(call: Call) -> Answer:
     proxy: Proxy | None = view.state.find(Table.PROXY, name)
     if proxy is None:
         return json_response({"Enabled": False, "Nodes": []})
-    nodes = await states_on_nodes(call, proxy)
+    nodes = states_on_nodes(view, proxy, await ask_nodes(call, name))
     document = {"Enabled": True, "Settings": write_proxy(proxy), "Nodes": nodes}
     if proxy.issuers.has_any:
         document["Certificates"] = [
@@ -137,27 +140,49 @@ def _dashboard_certificate(call: Call, proxy: Proxy) -> dict[str, Any]:
     return {}
 
 
-async def states_on_nodes(call: Call, proxy: Proxy) -> list[dict[str, str]]:
-    """Ask each node that is to run *proxy* whether it does."""
-    view = call.view
-    nodes: list[dict[str, str]] = []
+async def ask_nodes(call: Call, name: str) -> dict[NodeId, ProxyState]:
+    """Return what the nodes that are to run a proxy say of it, as far as they answer.
+
+    If it is not enabled, the managers are asked: `ingress serve` runs one there.
+    """
+    view, told = call.view, dict[NodeId, ProxyState]()
+    proxy: Proxy | None = view.state.find(Table.PROXY, name)
 
     async def ask(node: Node) -> None:
-        state, error = "unreachable", ""
         seconds = ANSWER_SECONDS + CALL_ROUND_TRIPS * call.node.round_trip(node.id)
         with trio.move_on_after(seconds), suppress(ControlError, SpecError, OSError, Broken):
-            if view.is_up(node.id):
-                told = await _state_from(call, node, proxy.id)
-                state, error = told.text("State"), told.text("Error")
-                if told.integer("Version") != proxy.version:
-                    state, error = "starting", ""
+            told[node.id] = _read_state(await _state_from(call, node, name))
+
+    nodes = (node for node in view.state.nodes.values() if view.is_up(node.id))
+    chosen = [n for n in nodes if (runs_on(proxy, n) if proxy else n.role is Role.MANAGER)]
+    await for_each(chosen, ask, at_once=ASKED_AT_ONCE)
+    return told
+
+
+def _read_state(told: Fields) -> ProxyState:
+    """Raises SpecError."""
+    errors = {
+        service: [(one.integer("Requests"), one.integer("Errors")) for one in windows]
+        for entry in told.children("Errors")
+        if (service := entry.text("Service")) and (windows := entry.children("Windows"))
+    }
+    state, error = told.text("State"), told.text("Error")
+    return ProxyState(told.integer("Version"), state, error, told.flag("Listens"), errors)
+
+
+def states_on_nodes(
+    view: View, proxy: Proxy, told: Mapping[NodeId, ProxyState]
+) -> list[dict[str, str]]:
+    nodes = []
+    for node in (node for node in view.state.nodes.values() if runs_on(proxy, node)):
+        state, error = "unreachable", ""
+        if (one := told.get(node.id)) is not None:
+            state, error = (
+                (one.state, one.error) if one.version == proxy.version else ("starting", "")
+            )
         host = node.spec.name or node.facts.hostname
         nodes.append({"ID": node.id, "Name": host, "State": state, "Error": error})
-
-    chosen = [node for node in view.state.nodes.values() if runs_on(proxy, node)]
-    await for_each(chosen, ask, at_once=ASKED_AT_ONCE)
-    nodes.sort(key=lambda node: node["Name"])
-    return nodes
+    return sorted(nodes, key=lambda node: node["Name"])
 
 
 async def root_certificate(call: Call) -> Answer:
@@ -192,7 +217,14 @@ async def finish_rotation(call: Call) -> None:
 def _state_here(call: Call, name: str) -> dict[str, Any]:
     proxy, error = call.node.proxies.state_of(name)
     state = "starting" if error is None else "failed" if error else "running"
-    return {"Version": proxy.version if proxy else 0, "State": state, "Error": error or ""}
+    document = {"Version": proxy.version if proxy else 0, "State": state, "Error": error or ""}
+    if name != INGRESS:
+        return document
+    recent = [
+        {"Service": service, "Windows": [{"Requests": n, "Errors": m} for n, m in windows]}
+        for service, windows in call.node.proxies.recent_errors().items()
+    ]
+    return document | {"Listens": call.node.proxies.has_ingress(), "Errors": recent}
 
 
 async def _state_from(call: Call, node: Node, name: str) -> Fields:

@@ -5,7 +5,7 @@
     workloads.py    its rules for services and jobs, and the state that `ls` shows        (pure)
     stacks.py       its rules for the deployments of stacks                               (pure)
     volumes.py      its rules for replicated volumes                                      (pure)
-    ingress.py      its notes about routes and the swarm's CA for web sites               (pure)
+    ingress.py      its rules for routes and the swarm's CA for web sites                 (pure)
     metrics.py      the conditions and other figures in Prometheus' format                (pure)
     routes.py       collects what is known, and serves the result
     alerts.py       the API of alerts, which daemon/alerting.py sends

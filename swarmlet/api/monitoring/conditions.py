@@ -12,7 +12,7 @@ from swarmlet.api.backend import NO_NODE, LocalState
 from swarmlet.api.convert.node import node_faults, node_name, node_state, write_manager, write_node
 from swarmlet.api.convert.quorum import quorum_risk, spare_managers
 from swarmlet.api.monitoring.data import data_conditions
-from swarmlet.api.monitoring.ingress import ingress_notes
+from swarmlet.api.monitoring.ingress import ingress_conditions
 from swarmlet.api.monitoring.restores import restore_conditions
 from swarmlet.api.monitoring.site import Condition, Severity, Site, duration
 from swarmlet.api.monitoring.stacks import stack_conditions
@@ -33,15 +33,16 @@ ALERT_ATTEMPTS = 3
 #: All kinds of conditions that a daemon finds.
 KINDS = """
     alert-failing backup-damaged backup-failed backup-none backup-overdue backup-undecided
-    ca-rotation certificate fleet-hub fleet-link floating-ip ingress-ca job-failed job-missed
-    job-waiting manager-locked manager-unreachable managers-unsealed networks-unencrypted no-leader
-    no-swarm node-address node-clock node-disk node-down node-encryption node-error node-ingress
-    node-memory node-shutdown node-tasks node-version port-taken proxy-down quorum-at-risk rehearsal
-    restore-unfinished rollout-halted route-shared service-crash-loop service-replicas
-    service-unbound service-update service-waiting site-duplicate site-silent site-unwell
-    stack-deploying stack-drift stack-follow stack-followed stack-unfinished upgrade upgrade-halted
-    volume-damaged volume-degraded volume-displaced volume-full volume-growth volume-leftover
-    volume-replaced volume-split volume-unavailable
+    ca-rotation certificate fleet-hub fleet-link floating-ip floating-ip-conflict ingress-ca
+    job-failed job-missed job-waiting manager-locked manager-unreachable managers-unsealed
+    networks-unencrypted no-leader no-swarm node-address node-clock node-disk node-down
+    node-encryption node-error node-ingress node-memory node-shutdown node-tasks node-version
+    port-taken proxy-down quorum-at-risk rehearsal restore-unfinished rollout-halted route-errors
+    route-shared route-unserved service-crash-loop service-one-node service-replicas service-unbound
+    service-update service-waiting site-duplicate site-silent site-unwell stack-deploying
+    stack-drift stack-follow stack-followed stack-unfinished upgrade upgrade-halted volume-damaged
+    volume-degraded volume-displaced volume-full volume-growth volume-leftover volume-replaced
+    volume-split volume-unavailable
 """.split()  # noqa: SIM905 (a list would take a line for each)
 _NO_ANSWER = "it does not answer this node"
 #: For each of node_faults(): the kind, what to call it, and the command to run on that node.
@@ -74,11 +75,11 @@ def assess(site: Site) -> list[Condition]:
         found += () if site.is_masked else _sealing(view)
         found += volume_conditions(view)
         found += data_conditions(view)
-        found += sorted(workload_conditions(view, is_masked=site.is_masked), key=lambda c: c.id)
         found += () if site.is_masked else stack_conditions(site, view)
+        found += sorted(workload_conditions(view, is_masked=site.is_masked), key=lambda c: c.id)
         found += _proxies(site)
         found += _certificates(view)
-        found += ingress_notes(view)
+        found += ingress_conditions(site, view, found)
         found += () if site.is_masked else _backups(site, view)
         found += restore_conditions(view)
         found += _networks(view)
@@ -323,7 +324,7 @@ def _backups(site: Site, view: View) -> Iterator[Condition]:
     if last is not None and (last.outcome != backups.COMPLETE or last.message) and not is_said:
         what = {backups.FAILED: "has failed", backups.PARTIAL: "was partial"}
         summary = f"the last backup {what.get(last.outcome, 'had an error')}, and {complete}"
-        yield Condition("backup-failed", "", WARNING, summary, last.message, command)
+        yield Condition("backup-failed", "", WARNING, summary, last.message, "swarmlet backup now")
     if backups.runner_of(schedule, view.state.nodes, site.here.node_id) is None:
         node = node_name(view.state.nodes.get(schedule.node), schedule.node)
         summary = f"no backups are made, and {complete}"
@@ -354,6 +355,11 @@ def _networks(view: View) -> Iterator[Condition]:
 
 def _floating_ips(site: Site) -> Iterator[Condition]:
     for one in site.floating_ips:
+        if one.has_conflict and one.holders:
+            summary = f"another machine answers at the floating IP {one.address}"
+            cause = f"give it another address; the log of {one.holders[0][1]} has its MAC address"
+            command = f"journalctl -u swarmlet -g 'floating IP'  # on {one.holders[0][1]}"
+            yield Condition("floating-ip-conflict", one.address, CRITICAL, summary, cause, command)
         if not one.holders:
             summary = f"no node holds the floating IP {one.address}"
             cause = (

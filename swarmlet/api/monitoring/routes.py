@@ -8,7 +8,6 @@ GET /swarmlet/usage     what this host has used in the last 24 hours, a value a 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -17,7 +16,7 @@ import trio
 
 from swarmlet.api.backend import LocalState
 from swarmlet.api.cluster.nodes import raft_peers
-from swarmlet.api.cluster.proxies import states_on_nodes
+from swarmlet.api.cluster.proxies import ask_nodes, states_on_nodes
 from swarmlet.api.convert.node import node_state
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.forwarding import forward
@@ -32,8 +31,10 @@ from swarmlet.engine.taskids import LABEL_PREFIX, TASK_NAME, sidecar_of
 from swarmlet.http.exchange import Answer, ApiError, Response, json_response
 from swarmlet.http.upstream import CALL_ROUND_TRIPS
 from swarmlet.manager.errors import Unavailable
+from swarmlet.manager.routing import route_labels
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, Role, Table
+from swarmlet.model.proxies import INGRESS
 from swarmlet.util.numerals import is_number
 lazy from swarmlet.api.fleet import processclient as fleet_process
 
@@ -81,9 +82,10 @@ def _site_here(call: Call) -> Site:
 async def site_of_leader(call: Call) -> Site:
     """Raises Unavailable unless this node leads."""
     await call.control.hear_nodes(lambda: not call.view.awaits_nodes())
-    proxies: dict[str, Sequence[dict[str, str]]] = {}
-    for proxy in call.view.state.rows(Table.PROXY).values():
-        proxies[proxy.id] = await states_on_nodes(call, proxy)
+    enabled = call.view.state.rows(Table.PROXY)
+    names = {*enabled, INGRESS} if route_labels(call.view.state) else enabled
+    told = {name: await ask_nodes(call, name) for name in names}
+    proxies = {name: states_on_nodes(call.view, one, told[name]) for name, one in enabled.items()}
     in_fleet = call.view.state.rows(Table.FLEET) and not call.masked
     fleet = await fleet_process.state(call.node) if in_fleet else None
     return replace(
@@ -92,6 +94,7 @@ async def site_of_leader(call: Call) -> Site:
         is_masked=call.masked,
         peers=raft_peers(call),
         proxies=proxies,
+        ingress=list(told.get(INGRESS, {}).values()),
         fleet=fleet,
         stack_activity=call.control.stack_activity,
     )

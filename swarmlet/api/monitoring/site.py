@@ -36,6 +36,18 @@ class Condition:
         return f"{self.kind}/{self.subject}" if self.subject else self.kind
 
 
+@dataclass(frozen=True, slots=True)
+class ProxyState:
+    """What a node says of its ingress, function gateway or dashboard."""
+
+    version: int = 0  # of the settings
+    state: str = ""
+    error: str = ""
+    listens: bool = False  # an ingress, which may also be one of `ingress serve`
+    #: By service, the requests and the errors within each of requestcounts.WINDOWS.
+    errors: Mapping[str, Sequence[tuple[int, int]]] = frozendict()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Site:
     here: LocalStatus
@@ -48,6 +60,8 @@ class Site:
     floating_ips: Sequence[FloatingIpState] = ()
     #: For the ingress and the function gateway, their states on the nodes (cluster/proxies.py).
     proxies: Mapping[str, Sequence[Mapping[str, str]]] = frozendict()
+    #: The answers about the ingress. None if the nodes were not asked.
+    ingress: Sequence[ProxyState] | None = None
     stack_activity: Activity | None = None  # only the leader has it
     alert_failures: Mapping[str, AlertFailure] = frozendict()
     #: In a fleet, the state of its process on the leader (api/fleet/processclient.py).

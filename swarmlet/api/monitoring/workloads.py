@@ -11,10 +11,12 @@ from swarmlet.api.convert.task import state_name, state_of
 from swarmlet.api.monitoring.site import Condition, Severity, duration
 from swarmlet.cluster.state import by_service
 from swarmlet.manager.bindings import WAITS, Bindings, bound_replicas
+from swarmlet.manager.failover import load_of
+from swarmlet.manager.filters import Version, read_version, why_full, why_unfit
 from swarmlet.manager.hostconflicts import holders_in, name_of, port_faults
 from swarmlet.manager.stickynodes import has_home
 from swarmlet.manager.view import SlotKey, View, history_key, is_wanted, slot_key
-from swarmlet.model import Service, Task, TaskState, UpdatePhase, last_words
+from swarmlet.model import Node, Service, Task, TaskState, UpdatePhase, last_words
 lazy from swarmlet.model.schedules import next_due
 
 NOTE, WARNING, CRITICAL = Severity
@@ -44,6 +46,7 @@ def workload_conditions(view: View, *, is_masked: bool) -> Iterator[Condition]:
     for service in view.state.services.values():
         own, name = tasks.get(service.id, []), service.spec.name
         yield from _conditions(view, service, own, bindings, is_masked)
+        yield from () if service.spec.is_job else _on_one_node(view, service, own)
         if faults := port_faults(view, service, own, holders):
             summary = f"service {name} cannot publish a port"
             yield Condition("port-taken", name, WARNING, summary, faults[0].advice, _ps(service))
@@ -86,7 +89,7 @@ def _service_state(service: Service, counts: dict[str, Any], worst: Condition | 
         return worst.kind.removeprefix("service-")
     if worst.kind == "service-replicas" and worst.severity is not NOTE:
         return "degraded" if counts["RunningTasks"] else "down"
-    return _UPDATE_STATES.get(service.update and service.update.phase, "starting")
+    return _UPDATE_STATES.get(service.update.phase, "starting") if service.update else "starting"
 
 
 def _job_state(counts: dict[str, Any], tasks: Sequence[Task], worst: Condition | None) -> str:
@@ -155,6 +158,29 @@ def _replicas(
     yield Condition("service-replicas", name, severity, summary, cause, _ps(service))
 
 
+def _on_one_node(view: View, service: Service, tasks: Sequence[Task]) -> Iterator[Condition]:
+    """Tasks do not move back to a node that returns, so one failure would stop all of them."""
+    wanted = [task for task in tasks if is_wanted(task)]
+    if len(wanted) < 2 or any(t.node != wanted[0].node or not _runs(view, t) for t in wanted):
+        return
+    if has_home(service) or service.replicated:  # its data decides where it runs
+        return
+    version, nodes = read_version(view.state, wanted[0]), view.state.nodes
+    others = (node for node in nodes.values() if node.id != wanted[0].node)
+    if version and (other := next((n for n in others if _would_take(view, n, version)), None)):
+        name = service.spec.name
+        summary = f"all replicas of service {name} run on node {name_of(nodes[wanted[0].node])}"
+        cause = (
+            f"node {name_of(other)} could take some, but running tasks do not move by themselves"
+        )
+        command = f"swarmlet service update --force {name}"
+        yield Condition("service-one-node", name, NOTE, summary, cause, command)
+
+
+def _would_take(view: View, node: Node, version: Version) -> bool:
+    return not (why_unfit(view, node, version.needs) or why_full(load_of(view, node), version))
+
+
 def _runs(view: View, task: Task) -> bool:
     return view.is_up(task.node) and state_of(task, view.status_of(task)) is TaskState.RUNNING
 
@@ -167,8 +193,8 @@ def _fault(
         node = view.state.nodes.get(task.node)
         if node is not None and not view.is_up(node.id):
             return f"node {name_of(node)} is down"
-        if error := view.status_of(task).error:
-            return error
+        if (seen := view.status_of(task)).error:
+            return _why(seen.error, seen.exit_code, last_words(seen.log_tail), is_masked)
     well = {slot_key(task) for task in tasks if is_wanted(task) and _runs(view, task)}
     others = [task for task in tasks if slot_key(task) not in well]
     return view.why_failed(service) or _last_error(view, service, others, is_masked)
@@ -193,23 +219,23 @@ def _progress(view: View, missing: Sequence[Task]) -> str:
     return f"a task that was created {duration(view.now - task.created_at)} ago is {state}"
 
 
+def _why(error: str, code: int | None, line: str, is_masked: bool) -> str:
+    text = error or f"it exits with code {code}"
+    return f"{text}; last log line: {line}" if line and line not in text and not is_masked else text
+
+
 def _ends(view: View, task: Task, is_masked: bool) -> Iterator[tuple[float, str]]:
     """Yield when and why each container of *task* has ended by itself."""
-
-    def why(error: str, code: int | None, line: str) -> str:
-        text = error or f"it exits with code {code}"
-        is_shown = line and line not in text and not is_masked
-        return f"{text}; last log line: {line}" if is_shown else text
-
     seen, outcome = view.observations.get(task.id), task.outcome
     skew = view.wrong_clocks.get(task.node, 0.0)
     for end in seen.ends if seen is not None else ():
         is_outcome = outcome is not None and seen is not None and end.attempt >= seen.attempt
         # A container without an exit code was lost with its host.
         if not (end.by_hand or end.exit_code is None or is_outcome):
-            yield end.at - skew, why(end.error, end.exit_code, end.last_words)
+            yield end.at - skew, _why(end.error, end.exit_code, end.last_words, is_masked)
     if outcome is not None and outcome.state in (TaskState.FAILED, TaskState.COMPLETE):
-        yield outcome.at, why(outcome.error, outcome.exit_code, last_words(outcome.log_tail))
+        line = last_words(outcome.log_tail)
+        yield outcome.at, _why(outcome.error, outcome.exit_code, line, is_masked)
 
 
 def _crash_loops(
