@@ -296,13 +296,6 @@ def join(app: App, addresses: tuple[str, ...], **options: Any) -> None:
     if role == "manager":
         with suppress(ClientError):  # the node has joined, even if no leader answers just now
             nodes = app.client.get("/nodes")
-    is_ordinary = any(node["ID"] == swarm["NodeID"] and not node.get("Witness") for node in nodes)
-    if witness and (role == "worker" or is_ordinary):
-        raise Failure(
-            f"this node joined as a drained {role}, not as a witness, because the leader or this "
-            "daemon has an older release. It runs no tasks. To make it a witness, upgrade them "
-            "and run `swarmlet node update --witness true NODE` on a manager"
-        )
     emit(f"This node joined a swarm as a {'witness' if witness else role}.")
     _tell_encryption(app)
     if role == "manager":

@@ -226,9 +226,6 @@ class Membership:
 
     def store(self, state_dir: Path) -> None:
         document = {"swarmlet-node": FORMAT, **asdict(self)}
-        for newer in ("data_address", "card", "data_card"):
-            if not document[newer]:
-                del document[newer]  # an earlier release would not start with it
         write_atomically(self.path(state_dir), json.dumps(document, indent=1).encode())
 
     @classmethod

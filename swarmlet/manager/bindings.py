@@ -405,7 +405,6 @@ def abandon(view: View, draft: Draft, service: Service, slot: int | None) -> lis
     A single *slot* is also freed if its task keeps failing on its node. Raises BadRequest.
     """
     state, name = view.state, service.spec.name
-    levels.require(state, levels.RELEASE_1_0, "commands that abandon data")
     tasks = [task for task in state.tasks.values() if task.service == service.id]
     copies, freed = _by_replica(view), []
     for binding, waits in bound_replicas(view, Bindings(view), service, tasks):
@@ -563,7 +562,7 @@ def _after_reports(
 def _has_reported_all(view: View, id_: NodeId) -> bool:
     """A node acknowledges an assignment only after it has sent its whole list of replicas."""
     node, reported = view.state.nodes.get(id_), view.replicas.get(id_)
-    if node is None or reported is None or node.facts.schema < levels.RELEASE_1_0:
+    if node is None or reported is None or levels.is_outdated(node):
         return False
     return id_ in view.acknowledged and len(reported) < REPLICAS_MAX
 

@@ -62,7 +62,6 @@ class Needs:
     """
 
     placement: Placement  # without the most tasks on a node, which depends on what that has
-    has_secret_variables: bool  # which only nodes of levels.RELEASE_1_0 fill in
     devices: tuple[str, ...]  # all that its containers name
     protocols: tuple[str, ...]  # of its ports
     is_encrypted: bool  # one of its networks is
@@ -180,7 +179,6 @@ def read_version(state: ClusterState, task: Task) -> Version | None:
         networks.append(state.ingress)
     needs = Needs(
         placement=replace(template.placement, max_replicas_per_node=0),
-        has_secret_variables=levels.has_secret_variables(template),
         devices=requests,
         protocols=tuple(dict.fromkeys(port.protocol.value for port in ports)),
         is_encrypted=any(one.encrypted for one in networks if one),
@@ -243,8 +241,6 @@ def why_unfit(view: View, node: Node, needs: Needs) -> str | None:
         (node.facts.architecture, *emulated_by(view, node.id))
     ):
         return f"image not for {node.facts.architecture}"
-    if needs.has_secret_variables and node.facts.schema < levels.RELEASE_1_0:
-        return "older release, which does not fill secrets into variables"
     for request in needs.devices:
         if not has(devices_of(view, node.id), request):
             return f"no device {request}"

@@ -22,25 +22,21 @@ from swarmlet.manager.view import View
 from swarmlet.model import (
     ClusterSpec,
     Node,
-    OfflinePolicy,
     Role,
     ServiceSpec,
     Table,
-    TaskTemplate,
     UpgradePhase,
 )
 from swarmlet.model.objects import SINCE
 from swarmlet.model.proxies import INGRESS, runs_on
-from swarmlet.model.replicatedvolumes import asks_for_copies, named_mounts
 from swarmlet.model.routes import LABEL, valid_routes
-from swarmlet.model.secretenv import is_file, placeholders
 
-#: The level of 0.2.0, the oldest release whose nodes work beside ours.
-OLDEST = 24
-#: The levels of the releases since. An older leader would not follow the rules that came with one,
-#: and would drop its fields.
+#: The levels of the releases. An older leader would not follow the rules that came with one, and
+#: would drop its fields. A state of 0.1.0 (7) or 0.2.0 (24) is below them until a leader raises it.
 RELEASE_1_0 = 25
 RELEASE_1_1 = 26
+#: That of the oldest release whose nodes work beside ours.
+OLDEST = RELEASE_1_0
 
 
 def next_step(view: View) -> Step:
@@ -76,13 +72,7 @@ def require(state: ClusterState, level: int, what: str) -> None:
 
 
 def check_service(state: ClusterState, spec: ServiceSpec) -> None:
-    """Refuse a service that an older manager could not see to. Raises BadRequest."""
-    if spec.offline is OfflinePolicy.MOVE:
-        require(state, RELEASE_1_0, "services with --offline move")
-    if has_secret_variables(spec.task):
-        require(state, RELEASE_1_0, "secrets as variables")
-    if any(asks_for_copies(mount.driver_options) for mount in named_mounts(spec.task)):
-        require(state, RELEASE_1_0, "replicated volumes")
+    """Refuse a service that an older manager could not run. Raises BadRequest."""
     if any(route.weight is not None for route in valid_routes(spec.labels.get(LABEL, ""))):
         require(state, RELEASE_1_1, "routes with a weight")
         ingress = state.find(Table.PROXY, INGRESS)
@@ -97,14 +87,6 @@ def check_settings(state: ClusterState, spec: ClusterSpec) -> None:
         require(state, RELEASE_1_0, "networks that are encrypted by default")
     if spec.volume_copies:
         require(state, RELEASE_1_0, "replicated volumes")
-
-
-def has_secret_variables(template: TaskTemplate) -> bool:
-    return any(
-        any(placeholders(one).values()) or not all(map(is_file, one.secrets))
-        for one in template.containers
-        if one.secrets
-    )
 
 
 def check_tables(state: ClusterState, draft: Draft) -> None:

@@ -59,7 +59,6 @@ def create(
     check_network_spec(spec)
     refuse_taken_name(state, Table.NETWORK, spec.name)
     if spec.ingress and state.ingress is not None:
-        # One that is only listed gives way: scripts for our first release remove none before.
         name = state.ingress.spec.name
         raise Conflicting(
             f"ingress network ({name}) is already present; a swarm has one, so first "

@@ -121,7 +121,10 @@ def start(
     if max(levels, default=0) < cluster_level:
         raise BadRequest(f"{asked.release} is too old to read what this swarm has stored")
     if old := [host.name for host in hosts if host.level < levels.start]:
-        raise BadRequest(f"{asked.release} cannot run beside the release on {', '.join(old)}")
+        raise BadRequest(
+            f"{asked.release} cannot run beside the release on {', '.join(old)}: upgrade to the "
+            "releases in between first, and finalize each"
+        )
     for host in hosts:
         is_by_pip = host.report is not None and not host.report.current
         if not is_by_pip and host.version != asked.release and not package_for(asked, host):

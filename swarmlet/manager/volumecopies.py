@@ -177,7 +177,7 @@ class Storage:
         if reason := why_away(self.view, row):
             return reason
         if report is None:
-            return "older release, or no report yet"
+            return "no report yet"
         if report.unable:
             return report.unable
         if node in volume.discarded or self.report(volume, node):

@@ -85,7 +85,6 @@ def store(view: View, draft: Draft, before: ReplicatedVolume, after: ReplicatedV
 
 
 def check_room(state: ClusterState, more: int = 1) -> None:
-    levels.require(state, levels.RELEASE_1_0, "replicated volumes")
     if len(state.volumes) + more > VOLUMES_MAX:
         raise Conflicting(f"a swarm has at most {VOLUMES_MAX} replicated volumes")
 

@@ -144,8 +144,6 @@ def write_state(folder: str, state: ContainerState) -> None:
     }
     if state.exit is not None:
         value["exit"] = asdict(state.exit)
-        if not state.exit.unseen:  # the others are always there, as in the first release
-            del value["exit"]["unseen"]
     if state.is_reduced:
         value["files"] = state.files and encode(state.files)
     path = f"{folder}/{STATE_FILE}"

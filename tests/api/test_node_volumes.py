@@ -286,8 +286,3 @@ async def test_a_backup_that_breaks_off_does_not_end_as_a_whole_one(api: Api) ->
     serve_only(api, H2, ("/swarmlet/volumes/data/archive", half))
     with pytest.raises(Broken):
         await api.call("GET", f"{path_of('h2')}/archive?pause=1")
-
-
-async def test_the_last_release_makes_a_consistent_backup_only_with_a_pause(api: Api) -> None:
-    reply = await api.call("GET", f"{path_of('h2')}/archive")
-    assert (reply.status, "only with --pause" in reply.message) == (409, True)

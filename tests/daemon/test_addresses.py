@@ -56,8 +56,6 @@ def test_an_address_of_another_lan_is_taken_beside_the_one_that_it_is_forwarded_
     membership = Membership(cluster="c", node="n", **asdict(forwarded))
     membership.store(tmp_path)
     assert Membership.load(tmp_path) == membership
-    replace(membership, card="").store(tmp_path)
-    assert "card" not in Membership.path(tmp_path).read_text(), "0.1.0 would not start"
 
 
 async def test_a_data_address_of_another_lan_is_taken_beside_its_card(tmp_path, monkeypatch):

@@ -18,8 +18,6 @@ from swarmlet.model import (
     Cluster,
     ClusterId,
     Config,
-    ContainerTemplate,
-    FileReference,
     Global,
     Network,
     NetworkSpec,
@@ -35,7 +33,7 @@ from swarmlet.util.codec import BadMessage, pack
 from tests.api.fakecluster import H1, H3, FakeCluster
 from tests.manager.leading import lead
 from tests.manager.test_update_slots import started, update
-from tests.manager.world import World, service_spec, with_task
+from tests.manager.world import World
 
 
 def world_of(*schemas: int, level: int) -> World:
@@ -67,21 +65,6 @@ def test_the_level_rises_with_the_last_manager_and_never_falls() -> None:
     assert level_after(SCHEMA, SCHEMA - 1, level=SCHEMA) is None
     # This leader cannot speak for what it does not know itself.
     assert level_after(SCHEMA + 1, SCHEMA + 1, level=SCHEMA - 1) == SCHEMA
-
-
-def test_a_secret_variable_is_for_nodes_that_fill_it_in() -> None:
-    files = (FileReference(id="a", name="a", target="a"),)
-    container = ContainerTemplate(image="a", secrets=files, env=('A={{secret "a"}}',))
-    spec = with_task(service_spec(replicas=4), container=container)
-    before = levels.RELEASE_1_0 - 1
-    with pytest.raises(ControlError, match=r"secrets as variables .* upgrade n2 first"):
-        levels.check_service(world_of(SCHEMA, before, level=before).state, spec)
-    world = world_of(SCHEMA, level=SCHEMA)
-    give_worker(world, before)
-    levels.check_service(world.state, spec)
-    web = world.add_service(spec)
-    world.tick(5)
-    assert {task.node for task in world.running(web)} == {"n1"}
 
 
 def create_network(spec: NetworkSpec, world: World) -> Network:

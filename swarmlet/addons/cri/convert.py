@@ -340,7 +340,7 @@ def moment(text: str) -> int:
 
 
 def _created_at(row: Mapping[str, Any]) -> int:
-    """Of a row of `/containers/json`; a daemon of an earlier release has whole seconds only."""
+    """Of a row of `/containers/json`."""
     return int(row.get("CreatedNano") or row["Created"] * NANOSECONDS)
 
 

@@ -251,7 +251,7 @@ def _read_sources(answer: Fields) -> Sources:
         one = Fields(row)
         volumes[name] = Volume(one.text_map("Labels"), one.text_map("Options"), one.flag("IsEmpty"))
     told = answer.take("HasFiles")
-    if not isinstance(told, dict):  # an older node
+    if not isinstance(told, dict):  # a node of 1.0.0
         told = {name: not volume.is_empty for name, volume in volumes.items()}
     has_files = {name: value is True for name, value in told.items()}
     return Sources(set(answer.texts("Missing")), set(answer.texts("Late")), volumes, has_files)

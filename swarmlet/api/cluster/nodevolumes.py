@@ -1,8 +1,8 @@
 """A manager's way to the volumes of other nodes: `volume ls --all-nodes` and `volume ... --node`.
 
-The manager that is asked calls the nodes itself, so nothing is stored and no leader is needed. Only
-`volume move` needs calls that the last release lacks. These paths are apart from Docker's, so
-that a daemon which does not know them refuses, and never takes its own volume of the same name.
+The manager that is asked calls the nodes itself, so nothing is stored and no leader is needed.
+These paths are apart from Docker's, so that a daemon which does not know them refuses, and never
+takes its own volume of the same name.
 """
 
 from __future__ import annotations
@@ -31,10 +31,9 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, json_object_response
 from swarmlet.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
-from swarmlet.manager import levels
 from swarmlet.manager.errors import ControlError, NotFound, Unavailable, Unclear
 from swarmlet.manager.view import View
-from swarmlet.model import Node, NodeId, NodeState
+from swarmlet.model import NodeId, NodeState
 from swarmlet.model.hostaccess import is_of_host
 from swarmlet.util import errorcodes
 
@@ -223,8 +222,6 @@ def on_node(handler: Handler, path: str) -> Handler:
         if node.id == call.node.status.node_id:
             return await handler(call)
         name = node_name(node, node.id)
-        if handler is local.send_volume:
-            _refuse_inconsistent_backup(call, node)
         _, separator, query = call.request.target.partition("?")
         target = path.format(quote(call.params.get("name", ""), safe="")) + separator + query
         try:
@@ -239,15 +236,6 @@ def on_node(handler: Handler, path: str) -> Handler:
         return answer
 
     return handle
-
-
-def _refuse_inconsistent_backup(call: Call, node: Node) -> None:
-    if node.facts.schema < levels.RELEASE_1_0 and not call.request.query.flag("pause"):
-        raise ApiError(
-            409,
-            f"node {node_name(node, node.id)} runs an older release, whose backups are consistent "
-            "only with --pause; add that flag, or upgrade the node",
-        )
 
 
 def _refusal_of(node: str, answer: Response) -> ApiError:

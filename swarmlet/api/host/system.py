@@ -310,7 +310,7 @@ async def _swarm_info(node: LocalNode) -> dict[str, Any]:
         if view is not None and (own := view.state.nodes.get(here.node_id)) and own.witness:
             document["Witness"] = True
     elif here.role is Role.WORKER and here.cluster_id:
-        document["Cluster"] = {"ID": here.cluster_id}  # Docker tells a worker nothing; 0.1.0 did
+        document["Cluster"] = {"ID": here.cluster_id}  # unlike Docker, also on a worker
     return document
 
 
