@@ -178,7 +178,7 @@ def program(macs: int, links: int) -> bytes:
             Instruction(MOVE_REGISTER, receiver, 0),
             Instruction(AND_REGISTER, sender, receiver),
             Instruction(IF_ANY_BIT, sender, offset="bridge", number=ISOLATED),
-            # An older release knows nothing of the entries, and leaves those of deleted ports.
+            # Release 0.2.0 knows nothing of the entries, and leaves those of deleted ports.
             Instruction(STORE, stack, port, index),
             *look_up(links, index),
             Instruction(IF_ANY_BIT, receiver, offset="queue", number=QUEUED),

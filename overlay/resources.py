@@ -180,7 +180,7 @@ class InterfaceAddress:
     """One that has lost a route that the kernel made for it is another one, and is made again.
 
     With a *shown_length*, programs see that subnet and can broadcast to it, but it has no route.
-    One that an earlier release has set without it counts as the same: to replace it would take
+    One that a release before 1.0.0 has set without it counts as the same: to replace it would take
     the routes of a running container away. So does one that is to be *deprecated*, and is not.
     """
 
@@ -210,7 +210,7 @@ class Route:
     gateway: IPAddress
     link: str
     source: IPAddress | None = None
-    # Not in its text, by which selfmanaged.py knows the routes that earlier releases have set.
+    # Not in its text, by which selfmanaged.py knows the routes that releases before 1.0.0 have set.
     mtu_bytes: int = field(default=0, repr=False)
     # The link's subnet has the gateway, so the kernel need not be told that it is there.
     is_in_subnet: bool = field(default=False, repr=False, compare=False)

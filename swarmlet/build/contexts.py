@@ -194,7 +194,7 @@ def _key_of(kept: Path) -> str:
 
 
 def _bytes_in(kept: Path) -> int:
-    """An earlier release did not write them into the name."""
+    """A release before 1.0.0 did not write them into the name."""
     _, *rest = kept.name.split("-")
     return int(rest[0]) if rest else BYTES_MAX
 

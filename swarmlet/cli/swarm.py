@@ -195,7 +195,7 @@ def _tell_encryption(app: App) -> None:
     """
     try:
         encryption = app.client.get("/swarmlet/encryption")
-    except Refused:  # by a daemon of an older release
+    except Refused:  # the node has joined all the same
         return
     if ports := " and ".join(map(str, encryption["Ports"])):
         emit(f"\nNetworks are encrypted: UDP ports {ports} must be open between the nodes.")

@@ -14,7 +14,7 @@ class Watch:
     """Follows /swarmlet/watch for some *kinds* of objects, while its owner runs run().
 
     Call mark() before listing: the list is current until the event that it returns is set. When
-    the watch cannot tell, as without a leader or with one of the previous release, the event is set
+    the watch cannot tell, as without a leader or with one of 0.2.0, the event is set
     at once, and the owner is back to listing at its own pace. Each mark() causes at most one call,
     so a program that nobody uses makes none.
     """

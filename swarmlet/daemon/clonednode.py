@@ -138,7 +138,7 @@ class CloneDetector:
             with trio.move_on_after(MEETING_SECONDS):
                 async with await self._dial(place) as stream:
                     await self._meet(stream, None)
-        except (OSError, EndOfStream, BadMessage) as exc:  # nobody, another, or an older release
+        except (OSError, EndOfStream, BadMessage) as exc:  # nobody, another, or 0.2.0
             logger.debug("no copy of this node met address=%s reason=%s", place[0], exc)
 
     async def _meet(self, stream: FrameStream, other: CloneNotice | None) -> None:

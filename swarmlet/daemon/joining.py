@@ -135,7 +135,7 @@ async def follow_settings(membership: Membership, settings: Settings) -> Members
     if membership.settings == settings.where:
         return membership
     changed = dataclasses.replace(membership, settings=settings.where)
-    if membership.settings:  # an older release did not write them down
+    if membership.settings:  # a release before 1.0.0 did not write them down
         toward = parse_address(membership.managers[0])[0] if membership.managers else None
         try:
             reach = await find_reach(settings, "", "", toward)

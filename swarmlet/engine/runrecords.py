@@ -144,7 +144,7 @@ def _read_fields(directory: str, names: Iterable[str], state: ContainerState) ->
     return _fields(record, names) if record and record.created_at == state.created_at else {}
 
 
-# The last release kept each field in a file of its own. These files count until a record is written
+# Release 0.2.0 kept each field in a file of its own. These files count until a record is written
 # beside them, and go with their container.
 
 

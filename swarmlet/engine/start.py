@@ -87,7 +87,7 @@ from swarmlet.util.waiting import run_stoppable
 
 logger = logging.getLogger(__name__)
 
-# Writable layers that an earlier release left in parts.
+# Writable layers that a release before 1.0.0 left in parts.
 #
 # Where the kernel's defaults switch overlayfs' metacopy and redirect_dir on (runtime/overlayfs.py),
 # a layer was written that has no content for a file whose mode changed, and for a directory that

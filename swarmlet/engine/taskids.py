@@ -1,7 +1,7 @@
 """The ids and annotations of tasks' containers, and what can be read from them. Pure.
 
 The id of a task's container is the task's, filled up with zeros, and then the attempt: 64
-hexadecimal digits, as tools expect. Where the task's id has other letters, or an older release
+hexadecimal digits, as tools expect. Where the task's id has other letters, or 0.2.0
 made the container, it is TASK.ATTEMPT. That of a sidecar is KEY.TASK.ATTEMPT.NAME.LIFE: the key
 tells them apart where the first 12 characters are shown, or typed.
 """

@@ -95,7 +95,7 @@ def _as_ca(builder: x509.CertificateBuilder, path_length: int) -> x509.Certifica
 
 @lru_cache(4)
 def constraints_of(root_pem: bytes) -> x509.NameConstraints | None:
-    """The roots of earlier releases have none."""
+    """The roots of releases up to 1.0.0 have none."""
     found = (one.value for one in x509.load_pem_x509_certificate(root_pem).extensions)
     return next((one for one in found if isinstance(one, x509.NameConstraints)), None)
 

@@ -418,7 +418,7 @@ def abandon(view: View, draft: Draft, service: Service, slot: int | None) -> lis
                 f"{binding.id} runs with its data on node {binding.hostname}; to move it without "
                 "that data, first drain the node or change the service's constraints"
             )
-        # Every copy that exists now is stale from here on, also one that an older release left.
+        # Every copy that exists now is stale from here on, also one that 0.2.0 left.
         stale = {at for at, one in copies.get((name, binding.slot), ()) if _is_about(one, service)}
         stored = state.bindings.get(binding.id)
         abandoned = tuple(sorted(stale.union([binding.node], stored.abandoned if stored else ())))

@@ -67,7 +67,7 @@ class ClusterTime:
         self.went_back = 0.0
 
     def hear(self, node: NodeId, clock: float) -> None:
-        """Take what the clock of *node* says; 0: an older release does not tell."""
+        """Take what the clock of *node* says; 0: a release before 1.0.0 does not tell."""
         ahead = clock - self._steady()
         if clock and node != self._own and abs(ahead - self._clocks.get(node, 0.0)) > NEWS:
             self._clocks[node] = ahead

@@ -225,7 +225,7 @@ class Dispatcher:
     def _look_for_copy(self, session: Session, life: int) -> None:
         """Two agents of one node take its session in turn; one that has ended stays away."""
         lives = self._lives.setdefault(session.node, [])
-        if life and life in lives[:-1]:  # an older release has none
+        if life and life in lives[:-1]:  # a release before 1.0.0 has none
             self._report_copy(session.node, session.stream.peer.address[0])
         self._lives[session.node] = [*(one for one in lives if one != life), life][-LIVES_MAX:]
 

@@ -31,7 +31,7 @@ class Position:
 
     told: int = 0  # it was told all that concerns it up to here
     changed: int = 0  # the last index that brought it news
-    applied: int = 0  # what its load balancers follow; 0: not reported, or an older release
+    applied: int = 0  # what its load balancers follow; 0: not reported, or a release before 1.0.0
     overdue: int = 0  # the last index that it did not follow in time
 
     def has_passed(self, index: int) -> bool:

@@ -33,7 +33,7 @@ TIMEOUT = 600.0
 #: The same while a removed node knows the keys.
 TIMEOUT_REVOKED = 10.0
 #: The most seconds a routine rotation waits for a node that is away, if a network is encrypted.
-#: A node of an older release would change its WireGuard keys too, and cut that node off.
+#: A node of a release before 1.0.0 would change its WireGuard keys too, and cut that node off.
 TIMEOUT_ENCRYPTED = 7 * 86400.0
 
 

@@ -41,7 +41,7 @@ class Ports:
             SpecError: another service publishes the same port, or the swarm needs it itself.
                 Several may have it in host mode: the scheduler keeps their tasks apart.
         """
-        # A service of an earlier release may have one: it can be updated, and nodes keep the port.
+        # A service of 0.2.0 may have one: it can be updated, and nodes keep the port.
         known = {(port.published, port.protocol) for port in (old.ports if old else ())}
         reserved = {k: what for k, what in swarm_ports(self._state).items() if k not in known}
         taken = dict(self._ports)
@@ -74,7 +74,7 @@ class Ports:
             if published:
                 _refuse_reserved(position, published, port, reserved)
             chosen.append(_published(port, published))
-        if old is None or tuple(chosen) != old.ports:  # an earlier release took that
+        if old is None or tuple(chosen) != old.ports:  # a release before 1.0.0 took that
             _refuse_two_targets(chosen)
         self._ports = taken
         return tuple(chosen)

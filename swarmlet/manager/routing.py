@@ -64,7 +64,7 @@ def admit(state: ClusterState, asked: Proxy) -> Proxy:
 
 
 def check_label(spec: ServiceSpec, old: Service | None = None) -> None:
-    """Refuse invalid routes, unless an earlier release has stored them. Raises SpecError."""
+    """Refuse invalid routes, unless a release before 1.0.0 has stored them. Raises SpecError."""
     label = spec.labels.get(LABEL, "")
     if old is None or label != old.spec.labels.get(LABEL, ""):
         check_routes(label)

@@ -75,7 +75,7 @@ def check_access(repository: str, password: str, variables: Mapping[str, str]) -
 
 
 def is_new_variable(name: str) -> bool:
-    """Whether it is allowed, but was not in the first release."""
+    """Whether it is allowed, but was not in 1.0.0."""
     return name in SETTINGS or bool(_RCLONE.fullmatch(name))
 
 
@@ -200,7 +200,7 @@ class BackupOrder:
     socket: str
     schedule: BackupSchedule
     request: BackupRequest | None = None  # None asks for a scheduled run
-    is_upgraded: bool = False  # the swarm has the level after that of the first release
+    is_upgraded: bool = False  # the swarm has the level after that of 1.0.0
 
 
 ACTIONS = ("list", "files", "verify", "restore", "remove")

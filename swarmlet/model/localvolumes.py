@@ -215,7 +215,7 @@ class Replica:
     #: Empty if it has only failed there.
     since: tuple[int, ...] = ()
     service_id: ServiceId = ServiceId("")
-    #: Its volumes that hold data of this node alone. None: an older release does not tell.
+    #: Its volumes that hold data of this node alone. None: a release before 1.0.0 does not tell.
     volumes: tuple[str, ...] | None = None
     has_anonymous: bool = False  # some of those have no name in the spec
     node: NodeId = NodeId("")  # the node's id then: it has another one after it joins again

@@ -23,7 +23,7 @@ INGRESS_UID: Final = 65528
 INGRESS_SOCKET: Final = "ingress/routes.sock"
 #: Of the dashboard's --name.
 HOSTS_MAX: Final = 32
-#: The level that brought them: a node of an older release runs none.
+#: The level that brought them: a node of a release before 1.0.0 runs none.
 LEVEL: Final = 25
 #: Of the trusted proxies, and of the hosts for callbacks.
 ENTRIES_MAX: Final = 256

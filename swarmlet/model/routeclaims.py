@@ -19,7 +19,7 @@ type Labels = Mapping[str, str]
 def check_claims(services: Mapping[str, Labels], name: str, labels: Labels) -> None:
     """Refuse the new *labels* of the service *name* if they claim what another owner has.
 
-    What its owner has already is never refused, since earlier releases let anybody share a route.
+    What its owner has already is never refused, since 1.0.0 and older let anybody share a route.
     Raises SpecError.
     """
     owner, claims = _owner(name, labels), _claims_in(labels.get(LABEL, ""))

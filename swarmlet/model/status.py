@@ -63,7 +63,7 @@ class Observation:
     where neither its service nor its image names one; None: not counted, or too early to say.
     *ipv6_ports*: at which of its ports, such as "80/tcp", it takes IPv6 clients by the ingress
     network; None: too early to say. *held*: the most seconds for which it was ready, and then no
-    longer; None: its node has not watched it from the start, or is of an older release.
+    longer; None: its node has not watched it from the start, or is of a release before 1.0.0.
     *ready_at*: when it became ready, by its node's monotonic clock (Hello.monotonic); None: it is
     not ready, or its node cannot tell.
     """

@@ -557,7 +557,7 @@ def check_network_spec(spec: NetworkSpec) -> None:
         for other in filter(subnet.overlaps, subnets):
             raise SpecError(f"{path}.subnet", f"{subnet} overlaps {other}")
         _check_parts(one, subnet, path)
-        # Nothing goes by the gateway of an overlay, and the first release took any address for it.
+        # Nothing goes by the gateway of an overlay, and 0.1.0 took any address for it.
         if spec.is_lan and one.gateway and (fault := gateway_fault(subnet, one.gateway)):
             raise SpecError(f"{path}.gateway", fault)
         subnets.append(subnet)

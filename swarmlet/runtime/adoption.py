@@ -111,7 +111,7 @@ def _sharing(state: ContainerState) -> ContainerState:
         env=shared_texts(process.env),
     )
     labels = shared_labels(state.spec.annotations)
-    spec = state.spec.without_host_names()  # the first release stored them
+    spec = state.spec.without_host_names()  # 0.1.0 stored them
     return replace(state, spec=changed(spec, process=process, annotations=labels))
 
 

@@ -41,7 +41,7 @@ def mount_options(
 
     *user_xattrs*: the marks are in user.overlay.*, as in a user namespace they must be.
     *volatile*: nothing in *upper* need outlive a power cut, so it is never synced to the disk.
-    Not *whole*: as earlier releases did where the kernel's defaults are on.
+    Not *whole*: as releases before 1.0.0 did where the kernel's defaults are on.
 
     Raises OSError for more than a page: the kernel would cut them, and mount some layers only.
     """

@@ -135,7 +135,7 @@ class Mount:
     size_bytes: int | None = None  # tmpfs; None is half of the memory, as the kernel's default
     mode: int = 0o1777  # tmpfs
     data: tuple[str, ...] = ()  # tmpfs: more of the kernel's options, such as uid=5
-    #: tmpfs: such as noatime. Not among *options*, where an earlier release could not read them.
+    #: tmpfs: such as noatime. Not among *options*, where 0.2.0 could not read them.
     flags: tuple[str, ...] = ()
     subpath: str = ""  # what there is to see of *source*; no link may lead out of it
     writable_below: bool = False  # *readonly* is not for what is mounted below *source*

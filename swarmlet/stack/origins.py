@@ -33,7 +33,7 @@ def note_origin(spec: dict[str, Any], spot: Spot, part: str) -> None:
 
 
 def read_origins(spec: Mapping[str, Any]) -> dict[str, list[str]] | None:
-    """None if the service has no such label, as after an earlier release."""
+    """None if the service has no such label, as after a release before 1.0.0."""
     try:
         origins = parse_json(spec["Labels"][ORIGINS])
         return {origin: list(map(str, parts)) for origin, parts in origins.items()}

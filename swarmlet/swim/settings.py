@@ -93,7 +93,7 @@ def read_settings(preset: str, knobs: Mapping[str, str]) -> Settings:
 
 
 def bend_settings(preset: str, knobs: Mapping[str, str]) -> Settings:
-    """The same for what is in the log, where older releases let everything in: the next value
+    """The same for what is in the log, where 0.1.0 and 0.2.0 let everything in: the next value
     that a setting takes stands for one that it does not.
 
     Raises:

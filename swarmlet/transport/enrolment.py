@@ -69,7 +69,7 @@ QUESTIONS_MAX = 8
 FAILURES_BURST = 5.0
 FAILURES_RATE = 5 / 60
 #: Renewals of one node: for some new roles, roots and retries at once, then one a minute.
-#: Each is a synced write, and a node of an older release whose clock is wrong asks without end.
+#: Each is a synced write, and a node of 0.2.0 whose clock is wrong asks without end.
 RENEWALS_BURST = 20.0
 RENEWALS_RATE = 1 / 60
 #: Certificates that a manager signs, each about 3 ms with its handshake.

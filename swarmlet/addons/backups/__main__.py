@@ -78,7 +78,7 @@ def main() -> int:
     message = restic.without_secrets(message)
     sys.stdout.write(f"{run.id} {outcome} {message}\n")
     result = {"ID": run.id, "StartedAt": run.started_at, "Outcome": outcome, "Message": message}
-    # A leader of the first release refuses a result with more.
+    # A leader of 1.0.0 refuses a result with more.
     result |= {
         key: it for key, it in run.findings.items() if order.is_upgraded or key in ("Saved", "Kept")
     }

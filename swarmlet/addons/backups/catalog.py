@@ -2,7 +2,7 @@
 
 Every snapshot has the tags `swarmlet`, `cluster=ID` and `run=ID`. A manifest also has `manifest`,
 `outcome=complete` or `outcome=partial`, and `part=ID` for each snapshot of an older run that it
-needs. The first release wrote `uses=RUN` for those, which keeps all snapshots of that run.
+needs. Release 1.0.0 wrote `uses=RUN` for those, which keeps all snapshots of that run.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ class Manifest:
             yield one.title, one.snapshots
 
     def write(self) -> bytes:
-        """Format 1 if that can say it all, so that the first release can still restore it."""
+        """Format 1 if that can say it all, so that 1.0.0 can still restore it."""
         found = asdict(
             self,
             dict_factory=lambda pairs: {

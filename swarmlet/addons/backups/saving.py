@@ -27,7 +27,7 @@ type Archive = Callable[[], Generator[bytes]]
 
 
 class Run:
-    """*is_upgraded*: no manager may return to the first release, which cannot restore a patch."""
+    """*is_upgraded*: no manager may return to 1.0.0, which cannot restore a patch."""
 
     def __init__(
         self,

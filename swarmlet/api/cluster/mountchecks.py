@@ -212,7 +212,7 @@ async def _ask_node(call: Call, node: NodeId, paths: list[str], volumes: list[st
     asked = quote(json.dumps({"Paths": paths, "Volumes": volumes}), safe="")
     if (document := await get(f"{PATH}?asked={asked}")) is not None:
         return document
-    # A node of the last release tells of its volumes, but not whether a plain one is empty.
+    # A node of 0.2.0 tells of its volumes, but not whether a plain one is empty.
     found = {name: await get(f"/volumes/{quote(name, safe='')}") for name in volumes}
     rows = {name: row for name, row in found.items() if isinstance(row, dict)}
     return {"Volumes": {n: {**row, "IsEmpty": not row.get("Options")} for n, row in rows.items()}}

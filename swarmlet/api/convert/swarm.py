@@ -63,7 +63,6 @@ def read_join(body: Any) -> JoinRequest:
     """Raises SpecError."""
     fields = Fields(body)
     witness = fields.flag("Witness")
-    # A leader of an older release knows no witnesses, but it runs no tasks on a drained node.
     default = Availability.DRAIN if witness else Availability.ACTIVE
     request = JoinRequest(
         addresses=fields.texts("RemoteAddrs"),

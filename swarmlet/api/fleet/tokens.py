@@ -7,7 +7,7 @@ For the fleet's process: POST .../sites with the greeting of a new site, and POS
 .../sites/{name}/leave.
 
 The hub's key signs a plain token, which is not stored. One with a name, labels or a number of uses
-is random, and has a record. Both look the same to a site, so one of an older release can use them.
+is random, and has a record. Both look the same to a site, so one of 1.0.0 can use them.
 """
 
 from __future__ import annotations

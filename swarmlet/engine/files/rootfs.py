@@ -115,7 +115,7 @@ class Stored:
 
     Without *upper* it is the image alone. *place* is an empty directory to mount at. With
     *own_users* the container is in a user namespace, where overlayfs has other marks for what is
-    deleted. Not *whole*: it is mounted as earlier releases did (start.py).
+    deleted. Not *whole*: it is mounted as releases before 1.0.0 did (start.py).
     """
 
     layers: tuple[str, ...]
@@ -323,7 +323,7 @@ def mount_root(view: Stored, writes: bool) -> str:
         if upper:
             folders += [os.open(path, PATH_DIRECTORY) for path in (upper, at_work)]
             above = [f"/proc/self/fd/{fd}" for fd in folders[-2:]]
-            # What is read may have been begun by an earlier release, and nothing of it stays.
+            # What is read may have been begun by a release before 1.0.0, and nothing of it stays.
             whole = view.whole and writes
             options = mount_options(lower, *above, user_xattrs=view.own_users, whole=whole)
             _mount_overlay(place, options)

@@ -258,7 +258,7 @@ async def ask(
     """Return the code and the output of one check, as a Verdict has them."""
     try:
         asked = address_of(check.test)
-    except UnusableTemplate as refused:  # the image's, or accepted by an older release
+    except UnusableTemplate as refused:  # the image's, or accepted by a release before 1.0.0
         return 1, OwnWords(refused)
     late = OwnWords(f"Health check exceeded timeout ({duration(check.timeout)})")
     if asked is not None:

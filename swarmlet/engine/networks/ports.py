@@ -182,7 +182,7 @@ def shown_ports(
 ) -> list[PublishedPort]:
     """Those of a container that is up; a routed one with port 0, as Docker has it.
 
-    One that an older release started on internal networks alone holds ports that lead nowhere.
+    One that 0.2.0 started on internal networks alone holds ports that lead nowhere.
     """
     attachments = record.config.attachments
     is_local = bool(attachments) and all(a.network in networks for a in attachments)

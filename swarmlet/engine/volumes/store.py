@@ -1,7 +1,7 @@
 """The volume store: the named volumes of this host, which outlive containers.
 
 Sync: call it in a worker thread. <directory>/<name>/_data is the volume, <directory>/<name>/volume
-its record; one without a record is of an older release, and as good as any.
+its record; one without a record is of a release before 1.0.0, and as good as any.
 
 A volume whose options name a file system is mounted when its first user comes, and unmounted when
 its last one has gone (mounts.py). Its users are the containers that there are; `hold`

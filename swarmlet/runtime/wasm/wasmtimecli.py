@@ -259,7 +259,7 @@ def copy_of(program: str, folder: str) -> str:
     libraries = 0
     with suppress(FileNotFoundError):
         libraries = os.stat("/etc/ld.so.cache").st_mtime_ns
-    # With SUMS, so that a copy of an earlier release, which has none, stays for its containers.
+    # With SUMS, so that a copy of a release before 1.0.0, which has none, stays for its containers.
     known = f"{SUMS} {program} {facts.st_ino} {facts.st_size} {facts.st_mtime_ns} {libraries}"
     copy = f"{folder}/{hashlib.sha256(known.encode()).hexdigest()[:32]}"
     if _was_checked(copy):

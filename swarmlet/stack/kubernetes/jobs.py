@@ -37,7 +37,7 @@ def read_job(job: Spot, spec: Document) -> None:
 
 
 def keep_finished(spec: Document, running: Mapping[str, Any]) -> None:
-    """Leave out of a Job's *spec* what an earlier release left out of the service that it made.
+    """Leave out of a Job's *spec* what a release before 1.0.0 left out of the service that it made.
 
     That is the backoff limit, and requests that come from limits. Either would run the Job again.
     """

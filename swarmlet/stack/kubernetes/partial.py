@@ -148,7 +148,7 @@ class _Keeper:
         """Those of Ingresses: the workload's own come and go with its annotation."""
         labels, had = self._spec["Labels"], self._current["Labels"]
         if OWN_ROUTES in labels and OWN_ROUTES not in had and not self._before:
-            return  # earlier releases did not note which routes are a workload's own: all may be
+            return  # 0.1.0 and 0.2.0 did not note which routes are a workload's own: all may be
         if not _selected_by(self._spec, self._namespace):
             return  # an Ingress leads to a workload only by way of a Service
         kept = [

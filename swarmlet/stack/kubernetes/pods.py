@@ -340,7 +340,7 @@ def _container(
 def _user(own: Spot, shared: Spot, before: str) -> str:
     """*before* is the user of the container that runs."""
     user, group = (own.at(key) or shared.at(key) for key in ("runAsUser", "runAsGroup"))
-    if group and not user and before.startswith("0:"):  # as earlier releases read a group alone
+    if group and not user and before.startswith("0:"):  # as 0.1.0 and 0.2.0 read a group alone
         group.remark(
             "the service keeps running as root, who may own its files; for the user of the image "
             "write runAsUser, or remove the service first"
