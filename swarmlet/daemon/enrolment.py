@@ -117,7 +117,7 @@ class ManagerEnrolment:
                     if node.spec.role is Role.MANAGER:
                         refuse_as_manager(state, node)
                     if request.facts.facts.get("witness"):
-                        node = witnesses.admit(state, node)
+                        node = witnesses.admit(node)
                 except (SpecError, ControlError) as exc:
                     raise EnrolmentRefused(JoinFault.REQUEST, str(exc)) from exc
                 node = dataclasses.replace(node, issuer=digest_of(cluster.ca_certificate))

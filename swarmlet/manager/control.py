@@ -147,7 +147,7 @@ class Control:
         return self._writer.find_made(repeated=repeated, after=after)
 
     def see_own_host(self, host: HostView) -> None:
-        """Know what this leader's host has now, before addresses are given: a card may be new."""
+        """Know what this leader's host has now, before addresses are given: a link may be new."""
         self._leadership.observations.see_host(self._own, usable_host(host))
 
     async def hear_nodes(self, until: Callable[[], object]) -> None:
@@ -200,7 +200,7 @@ class Control:
             routing.check_label(wanted)
             routing.check_owner(state, wanted)
             allocator = self._allocator(state)
-            networks.see_to_ingress(state, draft, wanted, allocator, self._leadership)
+            networks.ensure_ingress(state, draft, wanted, allocator, self._leadership)
             now = self._leadership.now()
             service = Service(
                 id=ServiceId(new_id(self._leadership.rng)),
@@ -217,7 +217,7 @@ class Control:
             )
             service = with_data(state, service, data)
             draft.put(service)
-            self._see_to_volumes(draft, service, None, new_volumes)
+            self._update_volumes(draft, service, None, new_volumes)
             return service
 
         await self._prepare_ingress(spec)
@@ -279,7 +279,7 @@ class Control:
             levels.check_service(state, wanted)
             secrets.check_references(state, wanted, current)
             allocator = self._allocator(state)
-            networks.see_to_ingress(state, draft, wanted, allocator, self._leadership)
+            networks.ensure_ingress(state, draft, wanted, allocator, self._leadership)
             update = UpdateStatus(phase=phase, started_at=now, message=message)
             # With a rollback, Docker's client sends the login for the image that is left.
             current = with_login(current, registry_auth, current.spec if rollback else wanted)
@@ -293,7 +293,7 @@ class Control:
             if completed and wanted.is_job:
                 changed = dataclasses.replace(changed, completed_version=changed.spec_version)
                 draft.put(changed)
-            self._see_to_volumes(draft, changed, current.spec, new_volumes)
+            self._update_volumes(draft, changed, current.spec, new_volumes)
             return hold_update(draft, changed, lacking)
 
         await self._prepare_ingress(spec)
@@ -330,7 +330,7 @@ class Control:
 
         await self._write(write)
 
-    def _see_to_volumes(
+    def _update_volumes(
         self, draft: Draft, service: Service, before: ServiceSpec | None, new: Mapping[str, Mount]
     ) -> None:
         if new or draft.state.volumes:
@@ -439,7 +439,7 @@ class Control:
             if spec.role is Role.MANAGER and current.spec.role is Role.WORKER:
                 levels.refuse_as_manager(state, current)
             changed = dataclasses.replace(
-                witnesses.updated(state, current, spec, witness),
+                witnesses.updated(current, spec, witness),
                 settled_after=current.version,
                 updated_at=self._leadership.now(),
             )
@@ -510,7 +510,6 @@ class Control:
             current = cluster_of(state)
             check_version(current, version)
             settled = settle_gossip(spec, current.spec, self._check_gossip)
-            levels.check_settings(state, spec)
             if spec.encrypt_networks != current.spec.encrypt_networks:
                 change_default(state, draft, self.view.connections, encrypts=spec.encrypt_networks)
             generations = dict(current.token_generation)

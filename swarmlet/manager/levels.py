@@ -20,7 +20,6 @@ from swarmlet.manager.clustersteps import Step
 from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.view import View
 from swarmlet.model import (
-    ClusterSpec,
     Node,
     Role,
     ServiceSpec,
@@ -79,14 +78,6 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         for node in state.nodes.values():  # an older ingress would drop all routes of the service
             if runs_on(ingress, node) and node.facts.schema < RELEASE_1_1:
                 raise BadRequest(f"the ingress on {_name(node)} does not know weight=; upgrade it")
-
-
-def check_settings(state: ClusterState, spec: ClusterSpec) -> None:
-    """Refuse settings that an older manager would not follow. Raises BadRequest."""
-    if spec.encrypt_networks:
-        require(state, RELEASE_1_0, "networks that are encrypted by default")
-    if spec.volume_copies:
-        require(state, RELEASE_1_0, "replicated volumes")
 
 
 def check_tables(state: ClusterState, draft: Draft) -> None:

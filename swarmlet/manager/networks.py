@@ -121,7 +121,7 @@ def _with_ipv6(network: Network, first: str) -> Network:
     return dataclasses.replace(network, spec=spec, subnet_ipv6=str(subnet), pools_ipv6=pools)
 
 
-def see_to_ingress(
+def ensure_ingress(
     state: ClusterState,
     draft: Draft,
     spec: ServiceSpec,
@@ -134,7 +134,7 @@ def see_to_ingress(
 
 
 def lacks_ingress(state: ClusterState, spec: ServiceSpec) -> bool:
-    """Whether see_to_ingress() would make one for that service."""
+    """Whether ensure_ingress() would make one for that service."""
     is_published = any(port.mode is PublishMode.INGRESS for port in spec.endpoint.ports)
     return state.ingress is None and (is_published or needs_proxy_address(spec.labels, spec.task))
 

@@ -9,32 +9,27 @@ from __future__ import annotations
 
 import dataclasses
 
-from swarmlet.cluster.state import ClusterState
-from swarmlet.manager import levels
 from swarmlet.manager.errors import BadRequest
 from swarmlet.model import Availability, Node, NodeSpec, Role
 
 
-def admit(state: ClusterState, node: Node) -> Node:
+def admit(node: Node) -> Node:
     """Return the joining *node* as a witness. Raises BadRequest."""
     if node.spec.role is not Role.MANAGER:
         raise BadRequest("a witness needs a manager token: `swarmlet token manager` shows it")
-    levels.require(state, levels.RELEASE_1_0, "witnesses")
     drained = dataclasses.replace(node.spec, availability=Availability.DRAIN)
     return dataclasses.replace(node, spec=drained, witness=True)
 
 
-def updated(state: ClusterState, node: Node, spec: NodeSpec, witness: bool | None) -> Node:
+def updated(node: Node, spec: NodeSpec, witness: bool | None) -> Node:
     """Return *node* with *spec*. Only an explicit *witness* changes whether it is one.
 
     Raises BadRequest.
     """
     name = node.spec.name or node.facts.hostname
     witness = node.witness if witness is None else witness
-    if witness and not node.witness:
-        if spec.role is not Role.MANAGER:
-            raise BadRequest(f"only a manager can be a witness: add --role manager for node {name}")
-        levels.require(state, levels.RELEASE_1_0, "witnesses")
+    if witness and not node.witness and spec.role is not Role.MANAGER:
+        raise BadRequest(f"only a manager can be a witness: add --role manager for node {name}")
     if witness and spec.availability is not Availability.DRAIN:
         raise BadRequest(
             f"node {name} is a witness and runs no tasks, so its availability stays drain. To run "

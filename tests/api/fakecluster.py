@@ -331,7 +331,7 @@ class FakeCluster:
         if row.version != version:
             raise OutOfSequence("node", version, row.version)
         draft = Draft(self.state)
-        row = witnesses.updated(self.state, row, spec, witness)
+        row = witnesses.updated(row, spec, witness)
         draft.put(dataclasses.replace(row, role=spec.role))
         self.commit(draft)
         self.settle()

@@ -9,7 +9,6 @@ import pytest
 from swarmlet.cluster.state import SCHEMA
 from swarmlet.manager import witnesses
 from swarmlet.manager.errors import BadRequest
-from swarmlet.manager.levels import OLDEST
 from swarmlet.model import Availability, Global, NodeId, NodeSpec, Role
 from tests.manager.leading import lead
 from tests.manager.test_control import control_of
@@ -25,7 +24,7 @@ def with_witness(level: int = SCHEMA, role: Role = Role.MANAGER) -> World:
     for node in list(world.state.nodes.values()):
         facts = dataclasses.replace(node.facts, schema=level)
         world.write(dataclasses.replace(node, spec=NodeSpec(role=role), facts=facts))
-    world.write(witnesses.admit(world.state, world.state.nodes[WITNESS]))
+    world.write(witnesses.admit(world.state.nodes[WITNESS]))
     return world
 
 
@@ -42,11 +41,9 @@ def test_no_task_goes_to_a_witness_even_when_the_other_nodes_are_lost() -> None:
     assert WITNESS not in {task.node for task in world.state.tasks.values()}
 
 
-def test_a_witness_needs_a_manager_token_and_upgraded_managers() -> None:
+def test_a_witness_needs_a_manager_token() -> None:
     with pytest.raises(BadRequest, match="needs a manager token"):
         with_witness(role=Role.WORKER)
-    with pytest.raises(BadRequest, match="upgrade n1, n2, n3 first"):
-        with_witness(level=OLDEST)
 
 
 async def test_it_stays_a_witness_whatever_spec_a_client_sends() -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import suppress
-from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -207,15 +206,8 @@ async def _ask_node(call: Call, node: NodeId, paths: list[str], volumes: list[st
     """Raises ControlError, OSError, Broken."""
     if node == call.node.status.node_id:
         return await look_for_sources(call.node, paths, volumes)
-
-    get = partial(_get, call, node)
     asked = quote(json.dumps({"Paths": paths, "Volumes": volumes}), safe="")
-    if (document := await get(f"{PATH}?asked={asked}")) is not None:
-        return document
-    # A node of 0.2.0 tells of its volumes, but not whether a plain one is empty.
-    found = {name: await get(f"/volumes/{quote(name, safe='')}") for name in volumes}
-    rows = {name: row for name, row in found.items() if isinstance(row, dict)}
-    return {"Volumes": {n: {**row, "IsEmpty": not row.get("Options")} for n, row in rows.items()}}
+    return await _get(call, node, f"{PATH}?asked={asked}")
 
 
 async def _get(call: Call, node: NodeId, target: str) -> Any:
