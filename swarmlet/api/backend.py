@@ -444,11 +444,13 @@ class Control(Protocol):
         awaits_images: bool = False,
         new_volumes: Mapping[str, Mount] = frozendict(),
         data: DataPlan | None = None,
+        completed: bool = False,
     ) -> Service:
         """Without *ask_registry* the image's tag means what a node of the swarm has, if any.
 
         With *awaits_images* an image that nobody has is not a reason to refuse the service.
         *new_volumes* are created with it, as the swarm's settings say. *data* is stored with it.
+        A job that has *completed* with this spec before is not run again.
         """
         ...
 
@@ -467,6 +469,7 @@ class Control(Protocol):
         awaits_images: bool = False,
         new_volumes: Mapping[str, Mount] = frozendict(),
         data: DataPlan | None = None,
+        completed: bool = False,
     ) -> Service:
         """With *rollback* the service returns to its previous spec and *spec* is not looked at.
 

@@ -164,7 +164,7 @@ def _remove(app: App, stack: str, stopping: list[str]) -> list[str]:
     if "Removed" not in answer:
         answer |= _remove_for_1_0(app, stack)
     if "Followed" not in answer and not any(answer.values()):
-        # As with Docker, this is no failure: scripts remove a stack to be sure.
+        # As with Docker, it succeeds: scripts remove a stack to be sure.
         progress(f"there is no stack {stack}; `swarmlet stack ls` lists them")
     if answer.get("Followed"):
         emit(f"Stopped following stack {stack}")

@@ -13,10 +13,13 @@ from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import Refused
 from swarmlet.docker.times import nanoseconds
 from swarmlet.model.fleet import IMAGES_MISSING, SOURCE, parse_order_id
+from swarmlet.model.stacks import failed_task_lines
 
 PATH = "/swarmlet/stacks"
 #: Between two tries to fetch images.
 EVERY_SECONDS = 10.0
+#: Stacks of which a report has the failed tasks, and the warnings.
+DETAILED_MAX = 3
 #: Conditions that say that a deployed stack is not healthy.
 UNHEALTHY = (
     "service-replicas",
@@ -73,6 +76,7 @@ class Stacks:
         ):
             return
         settings = {"ID": order["ID"], "Site": self._site, "Images": json.dumps(order["Images"])}
+        settings |= {"Earlier": "true"} if order.get("Earlier") else {}
         variables = order.get("Variables", variables)
         body = {
             "Source": SOURCE,
@@ -80,6 +84,7 @@ class Stacks:
             "Credentials": {"Project": order["Project"], "Variables": json.dumps(variables)},
             "Every": nanoseconds(EVERY_SECONDS),
             "Timeout": nanoseconds(order["Timeout"]),
+            **({"BackupFirst": True} if order.get("BackupFirst") else {}),
         }
         try:
             await self._daemon.ask("PUT", f"{PATH}/{name}/follow", body)
@@ -94,10 +99,18 @@ class Stacks:
     ) -> dict[str, Any]:
         """*conditions* must be newer than *follows*."""
         found = {
-            name: {"ID": follow["Settings"]["ID"], **_state_of(name, follow, conditions)}
+            name: {
+                "ID": follow["Settings"]["ID"],
+                **_state_of(name, follow, conditions),
+                "Evidence": "\n".join(failed_task_lines(follow.get("FailedTasks", ()))),
+                "Warnings": follow.get("Warnings"),
+            }
             for name, follow in follows.items()
             if follow["Source"] == SOURCE
         }
+        for key in ("Evidence", "Warnings"):  # the hub takes reports only up to a size
+            for one in [one for one in found.values() if one[key]][DETAILED_MAX:]:
+                del one[key]
         for name, (id_, reason) in self._refused.items():
             found[name] = {"ID": id_, "State": "failed", "Message": reason}
         return found
