@@ -73,6 +73,7 @@ class Table(enum.StrEnum):
     ROLLOUT = "rollout"
     FLEET_TOKEN = "fleet_token"
     VOLUME_OPERATION = "volume_operation"
+    SITE_SETTINGS = "site_settings"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -98,6 +99,7 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.ROLLOUT: 25,
     Table.FLEET_TOKEN: 26,
     Table.VOLUME_OPERATION: 26,
+    Table.SITE_SETTINGS: 26,
 }
 
 
@@ -950,6 +952,27 @@ class Fleet:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SiteSettings:
+    """The maintenance window, and what the hub has last configured. There is at most one."""
+
+    table: ClassVar[Table] = Table.SITE_SETTINGS
+
+    id: str = "site"
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    window: str = ""  # such as 02:00-04:00
+    time_zone: str = ""  # of the window; "": the leader's
+    order: str = ""  # the ID of the hub's order that was applied last
+    #: As JSON, in the form of sitefile/settings.py: what that order has set, and what those
+    #: settings were before the hub first set them, to which a rollback may have to return.
+    applied: str = field(default="", repr=False)
+    original: str = field(default="", repr=False)
+    changed: tuple[str, ...] = ()  # the sections that the order has changed
+    warnings: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class FleetSite:
     """A site that has joined this hub. What it reports is never stored."""
 
@@ -1018,6 +1041,7 @@ class FleetRevision:
     release: str = ""  # of an upgrade, whose images hold its packages
     upgrade_request: str = ""  # the body of POST /swarmlet/upgrade for each site
     backup_first: bool = False
+    is_urgent: bool = False  # sites do not wait for their maintenance windows
 
 
 class RolloutPhase(enum.StrEnum):
@@ -1052,6 +1076,8 @@ class Rollout:
     reverted: Mapping[str, int] = frozendict()
     #: Why each site has failed: the cause in the first line, and then what its tasks have left.
     failures: Mapping[str, str] = frozendict()
+    first: tuple[str, ...] = ()  # the sites that a user has chosen as the first wave
+    preferred: tuple[str, ...] = ()  # those at which the revision before has failed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -1293,4 +1319,5 @@ Object: TypeAlias = (
     | Rollout
     | Upgrade
     | VolumeOperation
+    | SiteSettings
 )
