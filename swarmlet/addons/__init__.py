@@ -10,6 +10,7 @@ cri/          the Container Runtime Interface, for a kubelet
 scan/         the packages in an image, and their known vulnerabilities
 gitops/       keeps stacks as a git repository says, and rolls stacks back
 backups/      scheduled backups of the swarm and its volumes, with restic
+volumes/      moves a volume to another node, or converts it
 alerts/       sends one message of an alert, as JSON or through Apprise
 privileges.py gives up root, for the ingress and the dashboard
 

@@ -18,8 +18,8 @@ from swarmlet.adopt.takeover import Takeover
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.common import confirm
 from swarmlet.cli.declare import argument, command, option, pass_app
-from swarmlet.cli.output import human_size
 from swarmlet.client.sync import ClientError
+from swarmlet.docker.units import human_size
 from swarmlet.util.texts import printable
 
 DOCKER_HOST = "unix:///var/run/docker.sock"

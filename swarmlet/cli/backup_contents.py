@@ -14,7 +14,8 @@ from swarmlet.cli.backup_repository import (
 )
 from swarmlet.cli.common import format_option, quiet_option
 from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
-from swarmlet.cli.output import date_of, human_size, show
+from swarmlet.cli.output import date_of, show
+from swarmlet.docker.units import human_size
 lazy from swarmlet.addons.backups.requests import Repository
 lazy from swarmlet.model import backups
 

@@ -13,14 +13,13 @@ from swarmlet.cli.output import (
     ago,
     date_of,
     facts,
-    human_size,
     parse_time,
     render_table,
     show_documents,
 )
 from swarmlet.client.sync import Refused
 from swarmlet.docker.times import duration
-from swarmlet.docker.units import parse_size
+from swarmlet.docker.units import human_size, parse_size
 from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.addons.backups import catalog
 lazy from swarmlet.addons.backups.sources import Source, survey

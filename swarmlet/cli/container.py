@@ -18,13 +18,13 @@ from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.output import (
     ago,
     date_of,
-    human_size,
     label_fields,
     port_texts,
     short_id,
     short_image,
     show,
 )
+from swarmlet.docker.units import human_size
 from swarmlet.util.texts import shortened
 lazy from swarmlet.cli.logstream import print_log
 lazy from swarmlet.cli.service_logs import show_logs

@@ -20,7 +20,6 @@ from swarmlet.cli.declare import Choice, argument, command, option, pass_app
 from swarmlet.cli.output import (
     compile_template,
     human_memory,
-    human_size,
     inspect_each,
     place,
     render,
@@ -29,6 +28,7 @@ from swarmlet.cli.output import (
     show,
 )
 from swarmlet.cli.terminal import can_redraw
+from swarmlet.docker.units import human_size
 from swarmlet.util.numerals import is_number
 lazy from swarmlet.cli.tasks import service_like_an_id
 lazy from swarmlet.client.sync import Refused

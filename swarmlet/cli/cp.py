@@ -14,7 +14,7 @@ lazy import tarfile
 from swarmlet.cli.app import App, Failure, Misuse, emit
 from swarmlet.cli.archives import fed, reading, write_archive
 from swarmlet.cli.declare import Choice, argument, command, option, pass_app
-from swarmlet.cli.output import human_size
+from swarmlet.docker.units import human_size
 lazy from swarmlet.cli.stack_export import export_stack
 lazy from swarmlet.cli.unpacking import unpack
 lazy from swarmlet.client.sync import Refused

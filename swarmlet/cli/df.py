@@ -7,8 +7,9 @@ from swarmlet.cli.common import format_option
 from swarmlet.cli.container import container_row
 from swarmlet.cli.declare import command, option, pass_app
 from swarmlet.cli.image import image_rows
-from swarmlet.cli.output import by_name, human_size, show, show_documents
+from swarmlet.cli.output import by_name, show, show_documents
 from swarmlet.cli.volume import volume_row
+from swarmlet.docker.units import human_size
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -16,7 +16,8 @@ from swarmlet.cli.common import (
     quiet_option,
 )
 from swarmlet.cli.declare import argument, command, no_content_trust, option, pass_app
-from swarmlet.cli.output import ago, date_of, human_size, inspect_each, short_id, show
+from swarmlet.cli.output import ago, date_of, inspect_each, short_id, show
+from swarmlet.docker.units import human_size
 from swarmlet.util.texts import shortened
 lazy from swarmlet.cli import archives
 lazy from swarmlet.cli import pull as pulling

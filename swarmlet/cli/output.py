@@ -238,15 +238,6 @@ def ago(at: float, now: float) -> str:
     return f"{human_age(now - at)} ago" if at else ""
 
 
-def human_size(size: float) -> str:
-    """`1.41MB`: powers of 1000 and three digits, as Docker shows sizes of images."""
-    for unit in ("B", "kB", "MB", "GB", "TB"):
-        if size < 1000 or unit == "TB":
-            break
-        size /= 1000
-    return f"{size:.3g}{unit}"
-
-
 def human_memory(size: float) -> str:
     """`7.75GiB`: powers of 1024, as Docker shows memory."""
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):

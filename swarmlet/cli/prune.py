@@ -5,8 +5,7 @@ from __future__ import annotations
 from swarmlet.cli.app import App, Misuse, emit
 from swarmlet.cli.common import ask, filters_query
 from swarmlet.cli.declare import Parsed, command, option, pass_app
-from swarmlet.cli.output import human_size
-from swarmlet.docker.units import NO, parse_size
+from swarmlet.docker.units import NO, human_size, parse_size
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

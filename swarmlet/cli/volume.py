@@ -26,13 +26,13 @@ from swarmlet.cli.declare import (
 from swarmlet.cli.output import (
     ago,
     by_name,
-    human_size,
     inspect_each,
     label_fields,
     parse_time,
     show,
 )
 from swarmlet.docker.parsing import parse_pairs
+from swarmlet.docker.units import human_size
 lazy from swarmlet.cli.archives import write_archive
 lazy from swarmlet.client.sync import Unreachable
 

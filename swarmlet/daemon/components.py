@@ -28,6 +28,7 @@ lazy from swarmlet.daemon.fleet import NodeFleet, end_fleet
 lazy from swarmlet.daemon.gitops import GitOps
 lazy from swarmlet.daemon.imagepinning import LateImages
 lazy from swarmlet.daemon.proxies import end_proxies
+lazy from swarmlet.daemon.volumeoperations import VolumeOperations
 
 if TYPE_CHECKING:
     from swarmlet.cluster.store import Store
@@ -137,6 +138,14 @@ async def _run_gitops(node: Node) -> None:
     await GitOps(_store(node), _term(node).control, socket, folder).run()
 
 
+def _has_volume_operation(node: Node) -> bool:
+    return any(one.is_active for one in _store(node).state.rows(Table.VOLUME_OPERATION).values())
+
+
+async def _run_volume_operations(node: Node) -> None:
+    await VolumeOperations(_store(node), _term(node).control, node.settings.socket_path).run()
+
+
 async def _run_late_images(node: Node) -> None:
     assert node.pinner is not None
     await LateImages(_term(node).leadership, node.pinner.choose).run()
@@ -163,6 +172,7 @@ COMPONENTS = (
     Component("alerts", MANAGER, partial(_has_rows, Table.ALERT), _run_alerts),
     Component("fleet", MANAGER, _has_fleet, _run_fleet),
     Component("upgrade", MANAGER, _has_upgrade, lambda node: upgrader.run(node.local)),
+    Component("volume operations", LEADER, _has_volume_operation, _run_volume_operations),
     Component("late images", LEADER, _always, _run_late_images),
     Component("autoscaler", LEADER, _always, _run_autoscaler),
     Component(

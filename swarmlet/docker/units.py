@@ -23,6 +23,15 @@ def parse_size(text: str) -> int:
 # How long ago, in Docker's words. Pure: the client says them, and for `ps` the daemon.
 
 
+def human_size(size: float) -> str:
+    """`1.41MB`: powers of 1000 and three digits, as Docker shows sizes of images."""
+    for unit in ("B", "kB", "MB", "GB", "TB"):
+        if size < 1000 or unit == "TB":
+            break
+        size /= 1000
+    return f"{size:.3g}{unit}"
+
+
 def human_age(seconds: float) -> str:
     """`About a minute`."""
     seconds = max(0.0, seconds)

@@ -127,7 +127,7 @@ class Mounts:
             writer, to = storage.name(volume.writer), storage.name(volume.next_writer)
             return f"moves to node {to} once node {writer} has unmounted it"
         if volume.held_by:
-            return "being converted; if `swarmlet volume update` no longer runs, repeat it"
+            return "being converted; repeat `swarmlet volume update` to follow or resume it"
         return "" if volume.formatted else "being formatted"
 
 

@@ -1,6 +1,6 @@
 """The leader's part of converting a volume between plain and replicated.
 
-Pure. cli/volume_update.py copies the files to a volume with a temporary name while the tasks are
+Pure. addons/volumes copies the files to a volume with a temporary name while the tasks are
 stopped. One change then gives the name to the other kind. Until that change the conversion can be
 cancelled. After it the tasks still wait, until the node's plain volume is gone or has its name.
 

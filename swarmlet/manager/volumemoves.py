@@ -2,8 +2,8 @@
 
 Pure. `begin` marks the bindings, and no task is placed on the volume while they are marked. The
 source stays authoritative until `commit` binds all of them to the target in one change. `cancel`
-removes the marks instead. A move has an id, so that a command which was overtaken by a
-cancellation cannot commit a copy that is stale. cli/volume_move.py copies the data in between.
+removes the marks instead. A move has an id, so that a process which was overtaken by a
+cancellation cannot commit a copy that is stale. addons/volumes copies the data in between.
 
 A replica's volumes move together. A move whose target is its source stops the replicas for a
 conversion (volumeconversions.py).
@@ -143,10 +143,10 @@ def _check_replica(state: ClusterState, move: Move, row: Binding, target: Node) 
 def advice(state: ClusterState, row: Binding) -> str:
     """Say how to go on with the move that has marked *row*."""
     if row.moving_to == row.node:
-        return "if `swarmlet volume update --copies` no longer runs, repeat it"
+        return "repeat `swarmlet volume update --copies` to follow or resume it"
     node = state.nodes.get(row.moving_to)
     command = f"swarmlet volume move {row.volumes[0]} {name_of(node) if node else row.moving_to}"
-    return f"if `{command}` no longer runs, repeat it, or add --cancel"
+    return f"`{command}` follows or resumes it, and with --cancel gives it up"
 
 
 def begin(view: View, draft: Draft, move: Move) -> None:

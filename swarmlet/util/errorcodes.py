@@ -9,6 +9,7 @@ NAME_TAKEN = "name-taken"
 PORT_TAKEN = "port-taken"
 IMMUTABLE = "immutable"  # such as the content of a secret
 UNKNOWN_ROUTE = "unknown-route"  # as when the daemon is older than the client
+UPGRADE_UNFINISHED = "upgrade-unfinished"  # it needs all managers on this release
 NOT_EMPTY = "not-empty"  # of the target of a restore
 NO_SPACE = "no-space"
 NO_SUCH_IMAGE = "no-such-image"

@@ -133,29 +133,10 @@ async def test_a_volume_moves_with_its_service_and_loses_nothing() -> None:
         assert "containers outside services" in await refusal()
         await h2.run("swarmlet", "rm", "own")
 
-        # The command is killed when the service has stopped and the copy begins.
-        async def interrupt() -> None:
-            fifo = f"{outside}/said"
-            await h1.run(
-                "sh",
-                "-c",
-                f"rm -f {fifo}; mkfifo {fifo}; swarmlet volume move orders h1 2>{fifo} & "
-                f"{{ grep -q copying; kill -9 $!; }} <{fifo}; wait",
-            )
-            said = await eventually(status, until=lambda text: "being moved" in text)
-            assert "0/1" in said
-            assert "swarmlet volume move orders h1" in said
-
-        await interrupt()
-        await swarmlet("volume", "move", "--cancel", "orders", "h1")
-        await eventually(status, until=lambda text: text.strip() == "1/1")
-        assert not new.exists()
-
-        await interrupt()
         moved = await swarmlet("volume", "move", "orders", "h1")
         assert not old.exists(), moved.stderr
         await eventually(status, until=lambda text: text.strip() == "1/1")
-        await eventually(lambda: len(set((new / "rows").read_text().split())) == 3)
+        await eventually(lambda: len(set((new / "rows").read_text().split())) == 2)
         confirmed = (outside / "rows").read_text()
         assert (new / "rows").read_text().startswith(confirmed)
         assert (new / "soft").read_bytes() == big
@@ -170,7 +151,7 @@ async def test_a_volume_moves_with_its_service_and_loses_nothing() -> None:
 
         # And back at once, to a worker that may still remember the replica.
         await swarmlet("volume", "move", "orders", "h2")
-        await eventually(lambda: len(set((old / "rows").read_text().split())) == 4)
+        await eventually(lambda: len(set((old / "rows").read_text().split())) == 3)
         confirmed = (outside / "rows").read_text()
         assert (old / "rows").read_text().startswith(confirmed)
         assert not new.exists()

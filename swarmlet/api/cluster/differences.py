@@ -42,6 +42,7 @@ from swarmlet.model import (
     UpdatePhase,
     Upgrade,
     User,
+    VolumeOperation,
 )
 from swarmlet.model.backups import SCHEDULE_ID
 from swarmlet.model.fleet import SOURCE, parse_order_id
@@ -80,6 +81,13 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             return "swarm", write_cluster_spec(row.spec) | hidden
         case ReplicatedVolume(removed=False):
             return row.name, {"Size": row.size, "Copies": row.copies, "MoveTo": row.moving_to}
+        case VolumeOperation(is_active=True):
+            is_cancelled = row.state != "running" and not row.error
+            return row.volume, {
+                "Action": row.action,
+                **row.arguments,
+                "Cancel": is_cancelled or None,
+            }
         case BackupSchedule():
             access = _Hidden((row.repository, row.password, dict(row.variables)))
             if row.id != SCHEDULE_ID:

@@ -26,6 +26,7 @@ from swarmlet.api.cluster import (
     stacks,
     swarm,
     tasks,
+    volumeoperations,
     volumes,
     watch,
 )
@@ -41,6 +42,7 @@ ROUTES: tuple[Route, ...] = (
     *nodes.ROUTES,
     *services.ROUTES,
     *volumes.BINDING_ROUTES,
+    *volumeoperations.ROUTES,
     *nodevolumes.ROUTES,
     *directories.ROUTES,
     *replicatedvolumes.ROUTES,
