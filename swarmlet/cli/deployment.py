@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import sys
 import tempfile
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from typing import Any
@@ -17,8 +18,10 @@ from swarmlet.stack.apply import IN_PART, Deployment, Hooks, Plan, built_images
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.convergence import Line
 from swarmlet.stack.plan import CREATE, REMOVE, UPDATE, Change
+from swarmlet.stack.plantext import plan_lines, write_changes
 from swarmlet.stack.submission import Document, Submission, logins_for
 from swarmlet.stack.submitting import Submitted, plan_id
+from swarmlet.stack.volumes import new_volumes
 from swarmlet.util.numerals import parse_duration
 from swarmlet.util.texts import printable
 lazy from swarmlet.cli.build import build, trial_build
@@ -40,6 +43,7 @@ IMAGE_OPTIONS = (
         help="Let the nodes use your `swarmlet login` to pull the images.",
     ),
 )
+PLAN_FORMAT = Option("--format", type=Choice("text", "json"), help="How to print the plan.")
 BACKUP_FIRST = Option(
     "--backup-first", is_flag=True, help="Make a scheduled backup before the first change."
 )
@@ -100,19 +104,22 @@ class ShownDeployment:
             start_empty=self._submission.start_empty,
         )
 
-    def show_plan(self) -> Plan:
-        """Show what would change. Raises Failure."""
-        plan = self._checker().plan()
-        for change in plan.changes:
-            emit(str(change))
-            for line in change.lines:
-                emit(f"    {line}")
-        if not plan.changes:
-            emit("Nothing would change.")
+    def show_plan(self, format_: str = "", id_of: Callable[[Plan], str] | None = None) -> Plan:
+        """Show what would change, and the ID that confirms it. Raises Failure."""
+        plan, stack = self._checker().plan(), self._stack
+        rows = write_changes(stack, plan.changes, new_volumes(self._app.client, stack))
+        id_ = id_of(plan) if id_of and rows and not plan.faults else ""
+        if format_ == "json":
+            said = {"Warnings": [*stack.warnings, *plan.notes], "Faults": plan.faults}
+            emit(json.dumps({"Name": stack.name, "ID": id_, "Changes": rows, **said}))
+        else:
+            emit("\n".join(plan_lines(rows)) or "Nothing would change.")
         for note in plan.notes:
             progress(note)
         if plan.faults:
             raise Failure("\n".join(plan.faults))
+        if id_:
+            progress(f"To deploy exactly this, add --confirm {id_}")
         return plan
 
     def confirm(self, id_: str, version: str, read: Stack) -> None:

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import os
 from contextlib import contextmanager
-from functools import cache
+from dataclasses import replace
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.declare import add_options, argument, command, option, pass_app
-from swarmlet.cli.deployment import IMAGE_OPTIONS, ShownDeployment, deploy_options
+from swarmlet.cli.deployment import IMAGE_OPTIONS, PLAN_FORMAT, ShownDeployment, deploy_options
 from swarmlet.cli.secret import STDIN, read_content
 from swarmlet.files.bounded import read_file
 from swarmlet.stack.compose.environment import PROJECT_NAME, NoFile, Sources
@@ -20,6 +21,7 @@ from swarmlet.stack.compose.interpolation import escaped, unfilled
 from swarmlet.stack.compose.loader import load
 from swarmlet.stack.compose.translate import Stack, write_stack
 from swarmlet.stack.document import Findings, Unreadable
+from swarmlet.stack.keptsecrets import with_kept_secrets
 from swarmlet.stack.sidecars import mounts
 from swarmlet.stack.submitting import plan_id, stack_version
 from swarmlet.stack.survey import survey
@@ -31,6 +33,11 @@ if TYPE_CHECKING:
 
 _no_build = option(
     "--no-build", is_flag=True, help="Do not build the images of `build:`; use those that exist."
+)
+_keep_secrets = option(
+    "--keep-secrets",
+    is_flag=True,
+    help="Leave the stack's secrets as they are, so that their files are not needed.",
 )
 
 
@@ -56,6 +63,8 @@ def files_options[F: Callable[..., Any]](function: F) -> F:
     help="Remove services, networks, secrets and configs that the file no longer has.",
 )
 @_no_build
+@_keep_secrets
+@add_options(PLAN_FORMAT)
 @deploy_options
 @argument("stack", required=False)
 @pass_app
@@ -73,14 +82,15 @@ def deploy(
 
     swarmlet stack deploy -c compose.yaml shop
     """
-    read = _read(app, stack, files, env_files, profiles)
+    if options["format"] and not plan:
+        raise Misuse("--format goes with --plan")
+    read = _read(app, stack, files, env_files, profiles, options["keep_secrets"])
     version = stack_version(app.client, read.name) if plan or confirm else ""
     prune = options["prune"]
     wanted, changes = survey(app.client, read, prune=prune, note=progress, asks_nodes=True)
     deployment = ShownDeployment(app, wanted, changes, options)
     if plan:
-        if (shown := deployment.show_plan()).changes:
-            progress(f"To deploy exactly this, add --confirm {plan_id(version, read, shown)}")
+        deployment.show_plan(options["format"], partial(plan_id, version, read))
         return
     if confirm:
         deployment.confirm(confirm, version, read)
@@ -91,6 +101,8 @@ def deploy(
 @files_options
 @option("--prune", is_flag=True, help="Show what --prune would remove, too.")
 @_no_build
+@_keep_secrets
+@add_options(PLAN_FORMAT)
 @add_options(*IMAGE_OPTIONS)
 @argument("stack", required=False)
 @pass_app
@@ -107,10 +119,10 @@ def diff(
 
     swarmlet stack diff -c compose.yaml shop
     """
-    read = _read(app, stack, files, env_files, profiles)
+    read = _read(app, stack, files, env_files, profiles, options["keep_secrets"])
     wanted, changes = survey(app.client, read, prune=prune, note=progress, asks_nodes=True)
     options |= {"quiet": True, "detach": True, "prune": prune}
-    if ShownDeployment(app, wanted, changes, options).show_plan().changes:
+    if ShownDeployment(app, wanted, changes, options).show_plan(options["format"]).changes:
         raise Failure("")
 
 
@@ -142,9 +154,11 @@ def _read(
     files: tuple[str, ...],
     env_files: tuple[str, ...],
     profiles: tuple[str, ...],
+    keeps_secrets: bool,
 ) -> Stack:
+    sources = replace(_sources(env_files, name or ""), keeps_secrets=keeps_secrets)
     with _reported() as findings:
-        project = load(files, _sources(env_files, name or ""), findings, profiles)
+        project = load(files, sources, findings, profiles)
         if not project.name:
             raise Misuse("the stack needs a name: give it last, or write `name:` in the file")
         stack = write_stack(project.name, project, findings)
@@ -152,7 +166,7 @@ def _read(
     if relative := sorted({one.get("Source", "") for one in binds}.intersection(project.mounted)):
         advice = "use a config or a volume, or give an absolute path that the nodes have"
         app.require_local(f"a relative bind mount ({relative[0]})", advice)
-    return stack
+    return with_kept_secrets(app.client, stack) if keeps_secrets else stack
 
 
 def _sources(env_files: tuple[str, ...], name: str = "", *, fills: bool = True) -> Sources:

@@ -168,6 +168,8 @@ def _await_first_round(app: App, stack: str) -> None:
             if follow["Applied"] and not is_busy:
                 for warning in follow.get("Warnings", ()):
                     progress(printable(warning))
+                for warning in _warnings(status):
+                    progress(printable(warning))
                 emit(f"Stack {stack} is at commit {short_id(follow['Applied'])}.")
                 return
             if follow["Waiting"] not in ("", said):
@@ -182,6 +184,10 @@ def _followed(app: App, stack: str) -> Any:
         if status["Name"] == stack and status["Follow"]:
             return status
     raise Failure(f"stack {stack} is not followed; `swarmlet stack following` lists those that are")
+
+
+def _warnings(status: Mapping[str, Any]) -> list[str]:
+    return [text for one in status["Revisions"][-1:] for text in one.get("Warnings", ())]
 
 
 def _is_deploying(status: Mapping[str, Any]) -> bool:
@@ -228,6 +234,7 @@ def _details(status: Mapping[str, Any]) -> dict[str, str]:
         "Waiting": follow["Waiting"],
         "Drift": "" if _is_deploying(status) else ", ".join(follow["Drift"]),
         "Error": follow["Error"],
+        "Warnings": "; ".join(_warnings(status)),
     }
     return clean_texts(details)
 

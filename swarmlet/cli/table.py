@@ -272,6 +272,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "logs": ("stack_show:logs", "Show the logs of a stack"),
             "history": ("stack_history:history", "Show the revisions of a stack"),
             "rollback": ("stack_history:rollback", "Return a stack to an earlier revision"),
+            "source": ("stack_source:source", "Show the files that a stack was deployed from"),
             "follow": ("stack_follow:follow", "Keep a stack as a git repository says"),
             "following": ("stack_follow:following", "List the followed stacks, or show one"),
             "unfollow": ("stack_follow:unfollow", "Stop following a repository"),

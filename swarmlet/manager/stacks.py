@@ -114,7 +114,7 @@ def followed(state: ClusterState, stack: str) -> FollowedStack | None:
     return row
 
 
-def _last_deployed(rows: Sequence[StackRevision]) -> StackRevision | None:
+def last_deployed(rows: Sequence[StackRevision]) -> StackRevision | None:
     return next((row for row in reversed(rows) if row.state is DEPLOYED), None)
 
 
@@ -132,7 +132,7 @@ def begin(draft: Draft, activity: Activity, asked: StackRevision) -> StackRevisi
     revision first. Otherwise a rollback would undo those changes, too.
     """
     rows, now = by_stack(draft.state).get(asked.stack, []), asked.created_at
-    newest, good = rows[-1] if rows else None, _last_deployed(rows)
+    newest, good = rows[-1] if rows else None, last_deployed(rows)
     if newest and activity.state_of(newest, now) is DEPLOYING and _excludes(newest, asked):
         raise Conflicting(
             f"revision {newest.number} of stack {asked.stack} is being deployed by {newest.by}; "
@@ -149,6 +149,7 @@ def begin(draft: Draft, activity: Activity, asked: StackRevision) -> StackRevisi
         if drift(before := _content_of(good), content) and (good is None or good.content):
             found = StackRevision(id="", stack=asked.stack, created_at=now, is_found=True)
             found = replace(found, incomplete_jobs=_incomplete_jobs(draft.state, content))
+            found = _with_files_of(good, found)
             content = replace(content, waits=before.waits)
             good = _append(draft, rows, _deployed(found, before, content, now))
     if asked.atomic and good and not good.content:
@@ -161,6 +162,29 @@ def begin(draft: Draft, activity: Activity, asked: StackRevision) -> StackRevisi
     row = _append(draft, rows, replace(asked, fallback=good.number if good else 0))
     _evict(draft, asked.stack)
     return row
+
+
+def _with_files_of(other: StackRevision | None, row: StackRevision) -> StackRevision:
+    return replace(row, unset=other.unset if other else (), files=other.files if other else b"")
+
+
+def with_new_files(state: ClusterState, asked: StackRevision) -> StackRevision | None:
+    """The newest revision with the files of *asked*, which has changed no object.
+
+    None if it has them already, or if it is not what runs.
+    """
+    earlier = (row for row in by_stack(state).get(asked.stack, ()) if row.id != asked.id)
+    row = max(earlier, key=lambda row: row.number, default=None)
+    if not (row and row.state is DEPLOYED and asked.files) or _with_files_of(asked, row) == row:
+        return None
+    if drift(_content_of(row), snapshot(state, row.stack)):
+        return None
+    return replace(_with_files_of(asked, row), warnings=asked.warnings)
+
+
+def renew_files(draft: Draft, asked: StackRevision) -> None:
+    if row := with_new_files(draft.state, asked):
+        draft.put(row)
 
 
 def _incomplete_jobs(state: ClusterState, content: Content) -> tuple[str, ...]:
@@ -236,10 +260,11 @@ def succeed(
 ) -> int:
     """Finish *row* with what the stack is now. Return the number of the revision that has that."""
     earlier = [one for one in by_stack(draft.state)[row.stack] if one.number < row.number]
-    good, content = _last_deployed(earlier), snapshot(draft.state, row.stack)
+    good, content = last_deployed(earlier), snapshot(draft.state, row.stack)
     before = _content_of(good)
     is_same = not has_changed and row.restores is None and not drift(before, content)
     if good and good is earlier[-1] and is_same:
+        renew_files(draft, row)
         draft.delete(row)
         number = good.number
     else:
@@ -283,7 +308,7 @@ def fail(draft: Draft, row: StackRevision, state: DeployState, message: str, now
         source=target.source if target else "",
         warnings=rollback_warnings(draft.state, row.stack, row.fallback),
     )
-    return _append(draft, rows, rollback).number
+    return _append(draft, rows, _with_files_of(target, rollback)).number
 
 
 def rollback_of(state: ClusterState, row: StackRevision) -> int:
@@ -339,6 +364,7 @@ def roll_back(draft: Draft, activity: Activity, asked: StackRevision, number: in
     target = rollback_target(draft.state, asked.stack, number)
     stack, number = asked.stack, target.number
     asked = replace(asked, warnings=rollback_warnings(draft.state, stack, number))
+    asked = _with_files_of(target, asked)
     row = begin(draft, activity, replace(asked, restores=number, source=target.source))
     if (follow := followed(draft.state, stack)) and follow.revision != number:
         if follow.applied and follow.applied != target.source:  # or it would be deployed again
@@ -395,7 +421,7 @@ def _size(state: ClusterState, rows: Sequence[StackRevision]) -> int:
 
 def _text_size(row: StackRevision) -> int:
     logs = (line for task in row.failed_tasks for line in task.log)
-    return sum(map(len, (row.message, *row.warnings, *logs)))
+    return sum(map(len, (row.message, *row.warnings, *(row.unset or ()), *logs))) + len(row.files)
 
 
 def with_images(state: ClusterState) -> Iterator[StackRevision]:

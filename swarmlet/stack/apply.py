@@ -335,7 +335,7 @@ class Deployment:
             wanted = unbuilt.get(tagged(tag), pinned.partition("@")[2])
             if is_same_image(new.partition("@")[0], old) and wanted != digest:
                 how = "a new build" if tagged(tag) in unbuilt else "the tag has moved"
-                line = f"image {tag}: {digest[:SHORT_DIGEST]} -> {wanted[:SHORT_DIGEST]} ({how})"
+                line = f"image {tag}: {digest[:SHORT_DIGEST]} → {wanted[:SHORT_DIGEST]} ({how})"
                 self._new_images.setdefault(name, []).append(line)
 
     def _try_builds(self) -> dict[str, str]:

@@ -199,6 +199,7 @@ class Deployer:
         body = {"Atomic": one.atomic, "Source": one.source, "ReturnsTo": one.returns_to}
         body |= {"Followed": one.generation is not None, "Generation": one.generation}
         body |= {"Version": "" if self._has_changed else one.version, "Backup": self._backup}
+        body |= {"Unset": list(one.stack.unset), "Files": one.stack.source}
         self._recording.begin(body | more | {"Warnings": list(self._warnings)})
 
     def _note(self, text: str) -> None:

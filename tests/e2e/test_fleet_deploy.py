@@ -74,12 +74,17 @@ async def test_rollouts() -> None:
         await join(a, "a")
         await join(b, "b")
         await wait_for(first, a="well", b="well")
-        assert "Wave 1:  a\nWave 2:  b\n" in await hub(f"TAG=1 {DEPLOY} --plan")
+        plan = await hub(f"TAG=1 {DEPLOY} --plan")
+        assert "Wave 1:  a\nWave 2:  b\n" in plan
+        assert "At sites a, b:\n  + network shop_default\n  + secret key: new\n" in plan
         assert "complete: 2 deployed" in await hub(f"TAG=1 {DEPLOY}", within=180)
         said = await hub(
             "swarmlet --site b exec shop_web.1 sh -c 'echo $SITE $(cat /run/secrets/key)'"
         )
         assert said == "b key-of-b\n"
+        change = "At sites a, b:\n  ~ service shop_web\n      image: web:1 → web:2\nImage:"
+        assert change in await hub(f"TAG=2 {DEPLOY} --plan")
+        assert "for sites a, b: compose.yaml:4: the variable TAG" in await hub(DEPLOY, code=1)
         await join(c, "c")
         await wait_image("web:1", c)
         assert "key-of" not in await hub("swarmlet fleet inspect a b c; swarmlet system history")

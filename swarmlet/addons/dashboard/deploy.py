@@ -2,7 +2,8 @@
 
 Standard input has the user's token in its first line, and then JSON:
 
-    {"Name", "Compose": text, "Variables": text of a .env, "Files": {name: Base64}, "Prune",
+    {"Name", "Compose": text, "Variables": text of a .env, "Files": {path: Base64}, "Prune",
+     "KeepSecrets", and "Paths", "EnvFiles", "Profiles", "Executable" as a stack's source has them,
      "Site": the site of the fleet to deploy at, if not this swarm,
      "Confirmed": the "Digest" of the plan that the user has seen; without it nothing is changed,
      "Atomic", "BackupFirst"}
@@ -10,21 +11,17 @@ Standard input has the user's token in its first line, and then JSON:
 Each line of output is one of {"Note"}, {"Plan"}, {"Submitted": {"Name", "ID"}} and {"Error"}. The
 page follows a submitted deployment at the leader. For a site that runs 1.0.0 this process deploys
 the stack itself, and tells {"Changed"} and {"Deployed"}.
-The translator is given only the upload, so it sees no file and no variable of this host.
 """
 
 from __future__ import annotations
 
-import base64
-import errno
 import json
 import os
-import posixpath
 import resource
 import sys
-from collections.abc import Mapping
 from typing import Any
 
+from swarmlet.addons.dashboard.upload import FOLDER, read_upload
 from swarmlet.client.site import SiteTransport
 from swarmlet.client.sync import Client, ClientError
 from swarmlet.fields.errors import SpecError
@@ -34,19 +31,14 @@ from swarmlet.model.fleet import check_site_name
 from swarmlet.model.stacks import TIMEOUT_SECONDS
 from swarmlet.stack.apply import Deployment, Hooks, built_images
 from swarmlet.stack.checks import DeployError
-from swarmlet.stack.compose.environment import PROJECT_NAME, Sources
-from swarmlet.stack.compose.loader import load
-from swarmlet.stack.compose.translate import Stack, write_stack
-from swarmlet.stack.document import Findings, Unreadable
-from swarmlet.stack.plan import Change
+from swarmlet.stack.keptsecrets import with_kept_secrets
+from swarmlet.stack.plantext import write_changes
 from swarmlet.stack.submission import Document, Submission
 from swarmlet.stack.submitting import Submitted, plan_id, stack_version
 from swarmlet.stack.survey import survey
+from swarmlet.stack.volumes import new_volumes
 
 MEMORY_BYTES_MAX, CPU_SECONDS_MAX = 512 << 20, 60
-#: Where the uploaded files are said to be. A name in capitals gives no stack its name by default.
-FOLDER = "/UPLOAD"
-COMPOSE = "compose.yaml"
 
 
 def tell(**line: Any) -> None:
@@ -57,56 +49,15 @@ def note(text: str) -> None:
     tell(Note=text.replace(f"{FOLDER}/", ""))
 
 
-def read_upload(name: str, files: Mapping[str, bytes]) -> Stack:
-    """*files* are by their names, without folders. Raises DeployError."""
-
-    def read(path: str) -> bytes:
-        # A browser does not tell in which folder a file was.
-        is_beside = posixpath.normpath(posixpath.join(FOLDER, path)).startswith(f"{FOLDER}/")
-        if not is_beside or (data := files.get(posixpath.basename(path))) is None:
-            raise FileNotFoundError(errno.ENOENT, "it is not among the uploaded files")
-        return data
-
-    findings, stack = Findings(), None
-    try:
-        sources = Sources(read, {PROJECT_NAME: name} if name else {}, FOLDER)
-        project = load([COMPOSE], sources, findings)
-        if not (name or project.tree.get("name")):
-            raise DeployError("the stack needs a name: type one, or write `name:` in the file")
-        stack = write_stack(project.name, project, findings)
-    except Unreadable as exc:
-        findings.add(exc.finding)
-    for remark in findings.remarks:
-        note(str(remark))
-    if findings.refusals or stack is None:
-        raise DeployError("\n".join(map(str, findings.refusals)))
-    if stack.bound or stack.relative_paths:
-        path = posixpath.relpath(min(stack.relative_paths, default=FOLDER), FOLDER)
-        raise DeployError(
-            f"the mount of {path} is relative to the Compose file, which is on no node; "
-            "use a volume, a config or an absolute path"
-        )
-    for service in stack.builds:
-        note(f"service {service}: `build:` is skipped, so its image must exist already")
-    return stack
-
-
-def _write_change(change: Change) -> dict[str, Any]:
-    lines = list(change.lines)
-    return {"Verb": change.verb, "Kind": change.kind, "Name": change.name, "Lines": lines}
-
-
 def run(client: Client, upload: bytes) -> None:
     """Raises ClientError, SpecError and ValueError."""
     fields = Fields(parse_json(upload))
     if site := fields.text("Site"):
         hub = client
         client = Client(f"site {site}", transport=SiteTransport(lambda: hub, check_site_name(site)))
-    files = {name: base64.b64decode(data) for name, data in fields.text_map("Files").items()}
-    files[COMPOSE] = fields.text("Compose").encode()
-    if variables := fields.text("Variables"):
-        files[".env"] = variables.encode()
-    read = read_upload(fields.text("Name"), files)
+    read = read_upload(fields, note)
+    if fields.flag("KeepSecrets"):
+        read = with_kept_secrets(client, read)
     version, prune = stack_version(client, read.name), fields.flag("Prune")
     stack, changes = survey(client, read, prune=prune, note=note, asks_nodes=True)
     plan = Deployment(client, stack, changes, Hooks(note=note)).plan()
@@ -129,7 +80,7 @@ def run(client: Client, upload: bytes) -> None:
         note("nothing was deployed, because the plan has changed; this is the new one")
     for text in plan.notes:
         note(text)
-    written = list(map(_write_change, plan.changes))
+    written = write_changes(stack, plan.changes, new_volumes(client, stack))
     tell(Plan={"Name": stack.name, "Changes": written, "Digest": digest})
 
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from itertools import takewhile
 from typing import Any
 
-from swarmlet.model.fleet import ORDER_ID, parse_order_id
+from swarmlet.model.fleet import ORDER_ID, SOURCE, parse_order_id
 from swarmlet.model.stacks import is_in_window, short_id
 from swarmlet.util.records import dataclass
 
@@ -115,6 +115,20 @@ def returns_to(revisions: Sequence[Document], wanted: str) -> int | None:
     return max(
         (row["Number"] for row, of in orders if of == number and row["Restorable"]), default=0
     )
+
+
+def may_be_unset(status: Document, wanted: str) -> set[str] | None:
+    """The variables that *wanted* may leave unset: those that the running revision did, or that it
+    did itself when it ran. None allows any, as for a rollback, or after a revision of 1.0.0.
+    """
+    revisions = status["Revisions"]
+    if status["Follow"]["Source"] == SOURCE and returns_to(revisions, wanted) is not None:
+        return None
+    deployed = [row for row in revisions if row["State"] == "deployed"]
+    if deployed and deployed[-1]["Unset"] is None:
+        return None
+    rows = (*deployed[-1:], *(row for row in deployed if row["Source"] == wanted))
+    return {name for row in rows for name in row["Unset"] or ()}
 
 
 def _is_order(row: Document) -> bool:

@@ -15,6 +15,7 @@ from swarmlet.addons.gitops.decisions import (
     Wait,
     decide,
     decide_locally,
+    may_be_unset,
     returns_to,
 )
 from swarmlet.addons.gitops.source import Source, SourceError, Wanted
@@ -30,6 +31,7 @@ from swarmlet.stack.revisions import PATH
 from swarmlet.stack.submission import Submission, logins_for
 from swarmlet.stack.submitting import Submitted
 from swarmlet.stack.survey import survey
+from swarmlet.stack.unattended import unset_faults
 from swarmlet.stack.waiting import is_temporary
 
 #: The longest pause while the stack waits for its window or for another deployment.
@@ -139,7 +141,7 @@ class Reconciler:
                 # An error stays while the next attempt is made, or its alert would come and go.
                 error = status["Follow"]["Error"] if status["Follow"]["Wanted"] == wanted.id else ""
                 self._report(wanted.id, f"the images of {short} are being fetched", error)
-                self._fetched = {wanted.id: self._fetch(wanted, status["Follow"])}
+                self._fetched = {wanted.id: self._fetch(wanted, status)}
                 # That may have taken beyond the window, and the source may want another by now.
                 return 0.0
             stack = self._fetched[wanted.id]
@@ -157,11 +159,13 @@ class Reconciler:
             return every
         return 0.0
 
-    def _fetch(self, wanted: Wanted, follow: Any) -> Stack:
+    def _fetch(self, wanted: Wanted, status: Any) -> Stack:
         stack = wanted.read()
         if stack.name != self._name:
             raise SourceError(f"it is of stack {stack.name}")
-        self._check_grants(stack, follow)
+        if faults := unset_faults(stack, may_be_unset(status, wanted.id)):
+            raise SourceError("\n".join(faults))
+        self._check_grants(stack, status["Follow"])
         wanted.fetch_images(stack)
         stack = with_digests(self._client, stack, wanted.auth_headers)
         prefetch(self._client, stack, wanted.auth_headers)

@@ -4,6 +4,7 @@ GET    /                                    all that have revisions or are follo
 GET    /NAME                                its revisions, the oldest first, and how it is followed
 DELETE /NAME                                removes all of it but its volumes
 GET    /NAME/version                        a text that differs once the stack has changed
+GET    /NAME/source?revision=N              the files that it was deployed from, for an admin
 POST   /NAME/revisions                      a deployment begins (deployments.py submits one)
 GET    /NAME/revisions/N                    with its `Stack`, as stack/serialization.py reads it
 POST   /NAME/revisions/N/heartbeat, finish  the deployment goes on, or has ended
@@ -69,13 +70,14 @@ from swarmlet.model.stacks import (
     parse_window,
     parse_zone,
 )
+from swarmlet.model.stacksource import PACKED_BYTES_MAX, unpack_source
 from swarmlet.util.numerals import is_number
 from swarmlet.util.texts import shortened
 lazy from swarmlet.api.users.operators import check_rollback
 
 NAME = re.compile(r"[a-zA-Z0-9][-a-zA-Z0-9_.]{0,62}")
 SOURCE_CHARACTERS_MAX = 200
-IMAGES_MAX = 500
+IMAGES_MAX = UNSET_MAX = 500
 #: For a deployment to end when it is told to. It may first read the logs of its failed tasks.
 STOP_SECONDS = 15.0
 
@@ -158,6 +160,8 @@ def write_revision(call: Call, row: StackRevision) -> dict[str, Any]:
         "Message": row.message,
         "Deployment": row.deployment,
         "Warnings": list(row.warnings),
+        "Unset": None if row.unset is None else list(row.unset),
+        "HasSource": bool(row.files),
         "Backup": row.backup,
         "FailedTasks": [
             {
@@ -219,6 +223,22 @@ async def inspect_revision(call: Call) -> Answer:
     return json_response(document | {"Stack": stack, "CompletedJobs": stacks.completed_jobs(row)})
 
 
+async def source(call: Call) -> Answer:
+    name, state, asked = stack_name(call), call.view.state, call.request.query.text("revision")
+    rows = stacks.by_stack(state).get(name, [])
+    if not rows:
+        raise ApiError(404, f"stack {name} has no revisions; `swarmlet stack deploy` records them")
+    row = stacks.find(state, name, _number(asked)) if asked else stacks.last_deployed(rows)
+    if not (row := row or rows[-1]).files:
+        raise ApiError(
+            404,
+            f"the files of revision {row.number} of stack {name} were not kept; "
+            f"`swarmlet export {name}` writes a Compose file of what runs",
+        )
+    document = await trio.to_thread.run_sync(unpack_source, row.files)
+    return json_response(document | {"Revision": row.number})
+
+
 # Deployments.
 
 
@@ -231,6 +251,15 @@ def _asked(call: Call, view: View, **fields: Any) -> StackRevision:
 def _warnings(texts: Iterable[str]) -> tuple[str, ...]:
     short = dict.fromkeys(shortened(text, stacks.WARNING_CHARACTERS_MAX) for text in texts)
     return tuple(short)[: stacks.WARNINGS_MAX]
+
+
+def _of_files(fields: Fields, state: ClusterState) -> dict[str, Any]:
+    """The fields of a revision that come from its files. A client of 1.0.0 gives none."""
+    if not (fields.has("Unset") and levels.has(state, levels.RELEASE_1_1)):
+        return {}
+    unset = (name[:SOURCE_CHARACTERS_MAX] for name in fields.texts("Unset")[:UNSET_MAX])
+    files = fields.blob("Files")
+    return {"unset": tuple(sorted(unset)), "files": files * (len(files) <= PACKED_BYTES_MAX)}
 
 
 async def begin(call: Call) -> None:
@@ -248,6 +277,7 @@ async def begin(call: Call) -> None:
         "warnings": _warnings(warnings),
         "deployment": deployment.id if deployment else "",
         "submission": deployment.submission if deployment else b"",
+        **_of_files(fields, state),
     }
 
     def check(state: ClusterState) -> None:
@@ -259,6 +289,8 @@ async def begin(call: Call) -> None:
     check(state)
     last = [activity.state_of(row, call.view.now) for row in stacks.by_stack(state).get(name, ())]
     if fields.flag("IfUnfinished") and not {*last[-1:]} & {stacks.FAILED, stacks.INTERRUPTED}:
+        if stacks.with_new_files(state, row := _asked(call, call.view, **asked)):
+            await call.control.change(lambda _, draft: stacks.renew_files(draft, row))
         return
     if not asked["atomic"] and not levels.has(state, SINCE[Table.STACK_REVISION]):
         return
@@ -516,6 +548,7 @@ ROUTES = (
     Route("GET", _STACK, inspect, Right.MANAGE, VIEWER),
     Route("DELETE", _STACK, remove, Right.MANAGE),
     Route("GET", f"{_STACK}/version", version, Right.MANAGE),
+    Route("GET", f"{_STACK}/source", source, Right.MANAGE),
     Route("POST", f"{_STACK}/revisions", _numbered(begin), Right.MANAGE),
     Route("GET", _REVISION, inspect_revision, Right.MANAGE, VIEWER),
     Route("POST", f"{_REVISION}/heartbeat", heartbeat, Right.MANAGE),
