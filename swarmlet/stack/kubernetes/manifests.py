@@ -221,10 +221,10 @@ def read_manifests(
     for name in dict.fromkeys(names):
         noted = [one for at, one in remainders if at == name]
         objects = [(m.kind, m.name) for m in found if m.namespace == name]
-        stack = _stack(name, services.get(name, {}), known, noted)
+        made = _stack(name, services.get(name, {}), known, noted)
         warnings = list(map(str, findings.remarks))
         source = _source(m for m in found if m.namespace == name or m.kind in OF_THE_CLUSTER)
-        stacks.append(replace(stack, objects=objects, warnings=warnings, source=source))
+        stacks.append(replace(made, objects=objects, warnings=warnings, source=source))
     if not (stacks or findings.refusals or any(m.kind in WORKLOADS for m in found)):
         place = found[0].spot.place if found else Place("", 0)
         Spot(None, findings, (), place).refuse(f"has nothing that runs: {', '.join(WORKLOADS)}")
