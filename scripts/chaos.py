@@ -6,6 +6,7 @@ scripts/chaos --faults loss full_disk     only these, of tests/raft/chaos.py
 scripts/chaos --seed 4711                 the same faults in the same order (not the same timing)
 scripts/chaos users --servers 5           a whole swarm and its users' mistakes
 scripts/chaos upkeep                      a whole swarm that is changed while its hosts fail
+scripts/chaos site --minutes 10           a site and its hub: is it true when they say "well"?
 
 raft: the clients keep registers and lists. At the end the whole history must be linearizable, all
 that was answered must be there, and all servers must have the same state.
@@ -17,6 +18,11 @@ those of a host without power, no daemon may end, and all that was made must be 
 upkeep: roles, keys, secrets, networks and images change during crashes, power cuts and faults of
 the network (tests/e2e/maintenance.py). Afterwards the swarm must become what was asked for by
 itself.
+
+site: two hosts and a witness run a shop with PostgreSQL. People deploy, drain, back up and restore
+while power, networks, disks and processes fail (tests/chaos/steps.py). What a client outside sees
+must agree with `status`, the alerts and the exit codes (tests/chaos/checks.py). It needs
+PostgreSQL, restic and rclone, as scripts/test installs them, and leaves its logs in build/chaos.
 """
 
 from __future__ import annotations
@@ -24,12 +30,16 @@ from __future__ import annotations
 import argparse
 import logging
 import random
+import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable, Collection
+from pathlib import Path
 
 import trio
 
+from tests.chaos import steps
+from tests.chaos.site import running_site
 from tests.e2e import maintenance
 from tests.e2e.chaos import ROWS, bad_days
 from tests.raft.chaos import FAULTS, cluster
@@ -39,6 +49,7 @@ SERVERS = (3, 5)
 MINUTES = 2.0
 #: Answers while a fault lasts, and after it: a second or so.
 ANSWERS = 400
+EVIDENCE = Path(__file__).parent.parent / "build" / "chaos"
 
 
 async def rage(options: argparse.Namespace, seed: int) -> None:
@@ -92,6 +103,23 @@ async def keep_up(options: argparse.Namespace, seed: int) -> None:
     print("after each round the swarm was as asked for")
 
 
+async def run_site(options: argparse.Namespace, seed: int) -> None:
+    async with running_site(seed, EVIDENCE / str(seed)) as site:
+        began, count = site.now(), 0
+        for round_ in steps.rounds(seed, options.faults):
+            if site.now() - began >= options.minutes * 60:
+                break
+            await steps.play(site, round_)
+            count += 1
+        await steps.finish(site)
+        minutes, requests = (site.now() - began) / 60, site.timeline.requests
+    rows = sum(not request.error for request in requests)
+    print(
+        f"{count} rounds in {minutes:.1f} minutes, {rows} of {len(requests)} rows acknowledged, "
+        f"{len(site.backups)} backups restored: no violation"
+    )
+
+
 def parse(arguments: list[str] | None = None) -> argparse.Namespace:
     summary, _, rest = (__doc__ or "").partition("\n")
     parser = argparse.ArgumentParser(
@@ -120,7 +148,24 @@ PARTS: dict[str, tuple[Story, Collection[str]]] = {
     "raft": (rage, FAULTS),
     "users": (blunder, ROWS),
     "upkeep": (keep_up, maintenance.FAULTS),
+    "site": (run_site, (*steps.CHORES, *steps.FAULTS)),
 }
+
+
+async def until_terminated(story: Story, options: argparse.Namespace, seed: int) -> bool:
+    """Return whether *story* has ended. SIGTERM cancels it, so that it undoes its faults."""
+    async with trio.open_nursery() as nursery:
+
+        async def watch() -> None:
+            with trio.open_signal_receiver(signal.SIGTERM) as signals:
+                await anext(signals)
+                nursery.cancel_scope.cancel()
+
+        nursery.start_soon(watch)
+        await story(options, seed)
+        nursery.cancel_scope.cancel()
+        return True
+    return False
 
 
 def main() -> int:
@@ -131,8 +176,7 @@ def main() -> int:
     print(f"--seed {seed} replays the order of the faults", flush=True)
     logging.basicConfig(level=logging.WARNING)
     story, _ = PARTS[options.what]
-    trio.run(story, options, seed)
-    return 0
+    return 0 if trio.run(until_terminated, story, options, seed) else 1
 
 
 if __name__ == "__main__":

@@ -31,10 +31,19 @@ class Door:
         while (wanted := self._wanted.get()) is not None:
             wanted.set_result(socket.socket())
 
-    async def connect(self, host: str, port: int) -> trio.SocketStream:
+    def _socket(self) -> trio.socket.SocketType:
         wanted: Future[socket.socket] = Future()
         self._wanted.put(wanted)
-        made = trio.socket.from_stdlib_socket(wanted.result())  # a thread that only makes sockets
+        return trio.socket.from_stdlib_socket(wanted.result())  # a thread that only makes sockets
+
+    async def listen(self, host: str, port: int) -> trio.SocketListener:
+        made = self._socket()
+        await made.bind((host, port))
+        made.listen()
+        return trio.SocketListener(made)
+
+    async def connect(self, host: str, port: int) -> trio.SocketStream:
+        made = self._socket()
         try:
             await made.connect((host, port))
         except BaseException:
