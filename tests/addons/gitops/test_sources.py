@@ -7,12 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.addons.dashboard import deploy
 from swarmlet.addons.gitops.decisions import may_be_unset
 from swarmlet.cluster.state import Draft
 from swarmlet.manager import stacks
 from swarmlet.model import Table
 from swarmlet.stack.compose.translate import read_text
 from swarmlet.stack.document import Findings
+from swarmlet.stack.plantext import plan_lines
 from tests.addons.gitops.test_reconciler import PATH, image, site
 
 __all__ = ["site"]
@@ -132,3 +134,17 @@ def test_a_plan_is_also_json(site):
     assert "+ volume d: new" in shown
     assert "the variable U is not set" in plan["Warnings"][0]
     assert site.stack(f"deploy -d --confirm {plan['ID']} shop")[0] == 0
+
+
+def test_the_dashboard_takes_a_source_and_shows_the_plan_of_the_command_line(site, capsys):
+    Path("a").write_text("hidden")
+    top = {"secrets": {"a": {"file": "a"}}}
+    Path(".env").write_text("COLOUR=red")
+    site.deploy(compose(1, "$COLOUR", **top))
+    text = compose(2, "$COLOUR", **top)
+    form = site.client.get(f"{PATH}/source") | {"Name": "shop", "Compose": text}
+    shown = site.deploy(text, "--plan")[1].splitlines()
+    deploy.run(site.client, json.dumps(form | {"KeepSecrets": True}).encode())
+    plan = json.loads(capsys.readouterr().out.splitlines()[-1])["Plan"]
+    assert list(plan_lines(plan["Changes"])) == shown
+    assert shown == ["~ service shop_web", "    image: app:1 → app:2"]
