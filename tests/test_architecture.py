@@ -45,14 +45,16 @@ MAY_IMPORT = {
     "http": "model docker",
     "client": "http",
     "api": "upgrade http manager agent engine network build images runtime cluster model "
-    "transport grpc docker identity.fleetca",
+    "transport grpc docker identity.fleetca sitefile.table sitefile.settings sitefile.changes",
     "stack": "api.convert addons.ingress client model docker",
-    "addons": "runtime.syscalls runtime.mounttable stack client http images model grpc docker",
+    "sitefile": "stack model docker",
+    "addons": "sitefile runtime.syscalls runtime.mounttable stack client http images model "
+    "grpc docker",
     "upgrade": "model client runtime",
     "adopt": "stack api.convert client model",
     "setup": "model.nodefacts model.versions upgrade overlay engine network runtime client",
-    "cli": "stack addons setup upgrade adopt daemon client api.convert build.patterns images "
-    "model docker",
+    "cli": "sitefile stack addons setup upgrade adopt daemon client api.convert build.patterns "
+    "images model docker",
     "daemon": "upgrade.layout raft overlay api http agent engine network "
     "manager build images runtime cluster transport identity swim "
     "storage.control model docker",

@@ -19,7 +19,7 @@ from swarmlet.api.http.call import Route
 from swarmlet.api.http.router import Router
 from swarmlet.http.listeners import client_context, serve_tcp, serve_unix
 from swarmlet.http.serving import serve_stream
-lazy from swarmlet.api.cluster import membership, routes, upgrade
+lazy from swarmlet.api.cluster import membership, routes, sitesettings, upgrade
 lazy from swarmlet.api.fleet import routes as fleet
 lazy from swarmlet.api.monitoring import alerts
 lazy from swarmlet.api.monitoring import routes as monitoring
@@ -86,6 +86,10 @@ def routes_of_upgrades() -> tuple[Route, ...]:
     return upgrade.ROUTES
 
 
+def routes_of_settings() -> tuple[Route, ...]:
+    return sitesettings.ROUTES
+
+
 def routes_of_fleets() -> tuple[Route, ...]:
     return fleet.ROUTES
 
@@ -99,4 +103,5 @@ LATE_ROUTES = (
     routes_of_alerts,
     routes_of_upgrades,
     routes_of_fleets,
+    routes_of_settings,
 )

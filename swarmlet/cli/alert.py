@@ -12,10 +12,12 @@ from swarmlet.cli.common import (
     quiet_option,
     read_password,
 )
-from swarmlet.cli.declare import Choice, File, Parsed, argument, command, option, pass_app
+from swarmlet.cli.declare import File, Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import inspect_each, parse_time, show
+from swarmlet.cli.settings import setting_options
 from swarmlet.docker.times import duration
 from swarmlet.docker.units import human_age
+from swarmlet.sitefile.table import ALERT, write_document
 from swarmlet.util.numerals import parse_duration
 
 TYPE_CHECKING = False
@@ -43,29 +45,13 @@ def _path_of(name: str) -> str:
 
 
 @command()
-@option("--to", "url", metavar="URL", help="An http(s) URL, which gets JSON, or a URL of Apprise.")
+@setting_options(*ALERT)
 @option(
     "--to-file", type=File("rb"), metavar="FILE", help="File with the URL; - is standard input."
 )
-@option("--after", type=DURATION, default="1m", help="How long a problem must last (default: 1m).")
-@option("--heartbeat", type=DURATION, help="Also send a sign of life at this interval.")
-@option(
-    "--severity",
-    type=Choice("warning", "critical"),
-    default="warning",
-    help="The least severity to report (default: warning).",
-)
 @argument("name")
 @pass_app
-def add(
-    app: App,
-    name: str,
-    url: str | None,
-    to_file: IO[bytes] | None,
-    after: int,
-    heartbeat: int | None,
-    severity: str,
-) -> None:
+def add(app: App, name: str, to: str, to_file: IO[bytes] | None, **values: Any) -> None:
     """Send a message when a problem of `swarmlet status` has lasted, and when it has cleared.
 
     Use --to-file for a URL with credentials: other users of this host can read a command line.
@@ -73,10 +59,10 @@ def add(
     swarmlet alert add shop-12 --to https://example.com/hook
     swarmlet alert add mail --to-file url.txt --after 5m
     """
-    if bool(url) == bool(to_file):
+    if bool(to) == bool(to_file):
         raise Misuse("give the receiver with either --to URL or --to-file FILE")
-    url = read_password(to_file, "--to-file").strip() if to_file else url
-    body = {"Name": name, "URL": url, "After": after, "Heartbeat": heartbeat, "Severity": severity}
+    values["to"] = read_password(to_file, "--to-file").strip() if to_file else to
+    body = write_document(ALERT, values) | {"Name": name}
     emit(app.client.post(PATH, body)["Name"])
 
 

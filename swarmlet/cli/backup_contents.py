@@ -6,16 +6,15 @@ import json
 
 from swarmlet.cli.app import App, Failure, Misuse, complain, emit
 from swarmlet.cli.backup_repository import (
-    KEEP_HELP,
     id_option,
     opened,
-    parse_keep,
     repository_options,
 )
 from swarmlet.cli.common import format_option, quiet_option
 from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import date_of, show
 from swarmlet.docker.units import human_size
+from swarmlet.sitefile.table import KEEP_HELP, parse_keep
 lazy from swarmlet.addons.backups.requests import Repository
 lazy from swarmlet.model import backups
 

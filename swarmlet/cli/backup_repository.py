@@ -7,7 +7,9 @@ lazy import subprocess
 
 from swarmlet.cli.app import Failure, Misuse
 from swarmlet.cli.common import read_password
-from swarmlet.cli.declare import File, option
+from swarmlet.cli.declare import add_options, option
+from swarmlet.cli.settings import option_for
+from swarmlet.sitefile.table import REPOSITORY
 lazy from swarmlet.addons.backups.restic import BackupError, Restic, sftp_server
 lazy from swarmlet.fields.errors import SpecError
 lazy from swarmlet.model import backups
@@ -18,55 +20,17 @@ if TYPE_CHECKING:
     from typing import IO, Any
 
 
-KEEP = "last=24,daily=7,weekly=4"
-KEEP_HELP = "Backups to keep, by last, hourly, daily, weekly, monthly, yearly"
-
-
-def parse_keep(text: str) -> dict[str, int]:
-    if text == "all":
-        return {}
-    rules = (word.rpartition("=") for word in text.split(","))
-    try:
-        return {rule.strip() or "last": int(count) for rule, _, count in rules}
-    except ValueError:
-        raise ValueError(f"{text!r} is not a number, `all`, or a list such as {KEEP}") from None
-
-
 def repository_options[F: Callable[..., Any]](
     flag: str, *, is_required: bool = True
 ) -> Callable[[F], F]:
     """The command hands their values on to opened(), by their names."""
-    where = "Repository of restic's: a directory, or an address such as s3:… or sftp:…."
-
-    def file(name: str, text: str, *, required: bool = False) -> Callable[[F], F]:
-        return option(name, type=File("rb"), metavar="FILE", help=text, required=required)
-
-    secret = "File with the repository's password; - is standard input."
-    options = (
-        option(flag, "repository", required=is_required, metavar="REPOSITORY", help=where),
-        file("--password-file", secret, required=is_required),
-        file("--env-file", "File with credentials, in lines such as AWS_ACCESS_KEY_ID=…."),
-        file("--cacert", "Certificate of the private CA that has signed the server's."),
-        option("--proxy", metavar="URL", help="HTTP proxy through which the server is reached."),
-        file("--ssh-key", "Private key without a passphrase, for sftp:…."),
-        file(
-            "--known-hosts", "File with the SFTP server's host key (default: ~/.ssh/known_hosts)."
-        ),
-        option(
-            "--option",
-            "options",
-            multiple=True,
-            metavar="KEY=VALUE",
-            help="Extended option of restic's, such as s3.bucket-lookup=dns.",
-        ),
+    to, password, env, *others = REPOSITORY
+    return add_options(
+        option_for(to, "repository", flag, required=is_required, default=None),
+        option_for(password, "password_file", required=is_required),
+        option_for(env, "env_file"),
+        *map(option_for, others),
     )
-
-    def add(function: F) -> F:
-        for one in reversed(options):
-            one(function)
-        return function
-
-    return add
 
 
 id_option = option("--id", "run", metavar="ID", help="Backup to use (default: the newest).")
@@ -90,16 +54,16 @@ def opened(
     secret = read_password(password_file, "--password-file").strip()
     lines = read_password(env_file, "--env-file").splitlines() if env_file else []
     pairs = [line.strip().removeprefix("export ").partition("=") for line in lines]
-    variables = {name: it.strip("\"'") for name, _, it in pairs if name[:1] not in ("", "#")}
-    variables |= {"HTTPS_PROXY": proxy, "HTTP_PROXY": proxy} if proxy else {}
-    variables |= {backups.OPTIONS: " ".join(options)} if options else {}
-    variables |= {backups.CA: read_password(cacert, "--cacert")} if cacert else {}
+    env = {name: it.strip("\"'") for name, _, it in pairs if name[:1] not in ("", "#")}
+    access: dict[str, Any] = {"env": env, "proxy": proxy, "options": options}
+    access["cacert"] = cacert and read_password(cacert, "--cacert")
     if (ssh_key or known_hosts) and not (ssh_key and repository.startswith("sftp:")):
         raise Misuse("--ssh-key is for an sftp: repository, and --known-hosts goes with it")
     try:
         if ssh_key:
-            variables[backups.SSH_KEY] = read_password(ssh_key, "--ssh-key")
-            variables[backups.KNOWN_HOSTS] = _host_keys(repository, known_hosts)
+            access["ssh_key"] = read_password(ssh_key, "--ssh-key")
+            access["known_hosts"] = _host_keys(repository, known_hosts)
+        variables = backups.variables_of(access)
         backups.check_access(repository, secret, variables)
         yield Restic(repository, secret, variables)
     except SpecError as exc:

@@ -6,9 +6,9 @@ import posixpath
 import time
 
 from swarmlet.cli.app import App, Failure, Misuse, complain, emit
-from swarmlet.cli.backup_repository import KEEP, KEEP_HELP, opened, parse_keep, repository_options
+from swarmlet.cli.backup_repository import opened, repository_options
 from swarmlet.cli.common import document_format_option
-from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
+from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.output import (
     ago,
     date_of,
@@ -17,12 +17,13 @@ from swarmlet.cli.output import (
     render_table,
     show_documents,
 )
+from swarmlet.cli.settings import setting_options
 from swarmlet.client.sync import Refused
 from swarmlet.docker.times import duration
-from swarmlet.docker.units import human_size, parse_size
-from swarmlet.util.numerals import parse_duration
+from swarmlet.docker.units import human_size
+from swarmlet.sitefile.table import SCHEDULE
 lazy from swarmlet.addons.backups import catalog
-lazy from swarmlet.addons.backups.sources import Source, survey
+lazy from swarmlet.addons.backups.sources import Source, survey, undecided
 lazy from swarmlet.model import backups
 lazy from swarmlet.stack.backupnow import back_up_now, check_schedule
 
@@ -37,41 +38,14 @@ SOURCES = tuple((key.upper(), key) for key in ("Name", "Node", "Services", "Size
 
 @command()
 @repository_options("--to")
-@option(
-    "--every",
-    type=Parsed(parse_duration, "duration"),
-    default="1h",
-    help="Time between two backups (default: 1h).",
-)
-@option(
-    "--keep",
-    type=Parsed(parse_keep, "rules"),
-    default=KEEP,
-    help=f"{KEEP_HELP}; or all (default: {KEEP}).",
-)
-@option(
-    "--exclude",
-    multiple=True,
-    metavar="VOLUME|DIRECTORY",
-    help="Leave this volume or directory out.",
-)
-@option(
-    "--read-limit",
-    type=Parsed(parse_size, "size"),
-    help="Read at most so much back from the repository in a day, on average, to check it.",
-)
-@option(
-    "--share-with-hub",
-    is_flag=True,
-    help="Have the fleet's hub keep all that opens the repository.",
-)
-@option("--allow-root-disk", is_flag=True, help="Allow a new directory on the root file system.")
+@setting_options(*SCHEDULE)
 @option("--dry-run", is_flag=True, help="Only list what would be saved.")
 @pass_app
 def schedule(
     app: App,
     every: int,
     keep: dict[str, int],
+    include: tuple[str, ...],
     exclude: tuple[str, ...],
     read_limit: int | None,
     share_with_hub: bool,
@@ -99,7 +73,7 @@ def schedule(
         sources, present = _sources(app, repository, measures=True), _present_choice(app)
         exclude = _known(exclude, sources, present)
         choice = (present or backups.Choice(saves_devices=True)).changed((), exclude)
-        include = [] if present else _undecided(sources, choice)
+        include = (*include, *(() if present else undecided(sources, choice)))
         _show_sources(sources, choice.changed(include, ()))
         if dry_run:
             return
@@ -114,7 +88,11 @@ def schedule(
         }
         others = catalog.other_swarms(restic.snapshots(), app.client.get("/swarm")["ID"])
     more = {"Include": include, "Exclude": exclude, "ReadLimit": read_limit}
-    app.client.call("PUT", PATH, body | {key: it for key, it in more.items() if it or it == 0})
+    answer = app.client.call(
+        "PUT", PATH, body | {key: it for key, it in more.items() if it or it == 0}
+    )
+    for warning in (answer or {}).get("Warnings", ()):
+        complain(f"swarmlet: {warning}")
     if share_with_hub:
         app.client.post("/swarmlet/fleet/backup-access")
     emit("The first backup starts now; see `swarmlet backup status`.")
@@ -155,12 +133,6 @@ def _present_choice(app: App) -> backups.Choice | None:
         raise
 
 
-def _undecided(sources: Iterable[Source], choice: backups.Choice) -> list[str]:
-    return sorted(
-        {one.volume.name for one in sources if one.is_saved(choice) is None and not one.fault}
-    )
-
-
 def _known(
     names: Iterable[str], sources: Sequence[Source], choice: backups.Choice | None
 ) -> tuple[str, ...]:
@@ -198,7 +170,7 @@ def _decide(app: App, key: str, names: Sequence[str], is_all: bool) -> None:
     found = _inspect(app)
     sources = _sources(app, found["Repository"], measures=not (names or is_all))
     choice = _choice_in(found)
-    chosen = [*_known(names, sources, choice), *(_undecided(sources, choice) if is_all else ())]
+    chosen = [*_known(names, sources, choice), *(undecided(sources, choice) if is_all else ())]
     chosen += found["Undecided"] if is_all else ()
     if chosen:
         app.client.post(f"{PATH}/update", {key: chosen})

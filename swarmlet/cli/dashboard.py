@@ -9,7 +9,6 @@ from swarmlet.cli.common import format_option, quiet_option
 from swarmlet.cli.declare import Choice, command, option, pass_app
 from swarmlet.cli.output import show
 from swarmlet.cli.proxies import (
-    domain_option,
     explain_root,
     finish_option,
     overlap_option,
@@ -19,6 +18,8 @@ from swarmlet.cli.proxies import (
     troubles_of,
     wait_for_nodes,
 )
+from swarmlet.cli.settings import setting_options
+from swarmlet.sitefile.table import DASHBOARD, write_document
 lazy from swarmlet.cli.history import when
 lazy from swarmlet.model.proxies import parse_listen
 lazy from swarmlet.streams.addresses import format_address
@@ -32,25 +33,9 @@ PATH = f"/swarmlet/proxies/{NAME}"
 
 
 @command()
-@option("--listen", default=":9443", help="Address and port for HTTPS.")
-@option(
-    "--name",
-    "hosts",
-    multiple=True,
-    metavar="HOST",
-    help="A further host name or address for its certificate.",
-)
-@domain_option
-@option(
-    "--certificate",
-    default="",
-    metavar="SECRET",
-    help="A secret with your own certificate chain and its key, PEM.",
-)
+@setting_options(*DASHBOARD)
 @pass_app
-def enable(
-    app: App, listen: str, hosts: tuple[str, ...], domains: tuple[str, ...], certificate: str
-) -> None:
+def enable(app: App, **values: Any) -> None:
     """Run the dashboard on the managers, and print its address.
 
     If the swarm has no admin yet, it also prints a one-time link that creates one. Run it again,
@@ -59,13 +44,17 @@ def enable(
     swarmlet dashboard enable
     swarmlet dashboard enable --name swarm.example.com --listen :8443
     """
-    document = {"Listen": listen, "Hosts": list(hosts), "Certificate": certificate}
-    document |= {"Domains": list(domains)} if domains else {}
+    document = write_document(DASHBOARD, values)
     settings_of(NAME, document)
     app.client.post(PATH, document)
+    show_enabled(app)
+
+
+def show_enabled(app: App) -> None:
+    """Wait until it serves, and say how to get in. Raises Failure."""
     found = wait_for_nodes(app, PATH, lambda found: "Fingerprint" in found)
     address = _show(app, found, "it stays enabled, and keeps trying; --listen chooses another port")
-    if not certificate:
+    if not found["Settings"]["Certificate"]:
         explain_root(app, NAME)
     if not any(user["Role"] == "admin" for user in app.client.get("/swarmlet/users")):
         emit("\nOpen this link to create the first admin. It works once, and expires in 24 hours:")

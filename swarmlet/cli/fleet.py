@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import time
+lazy from functools import partial
 
 from swarmlet.cli.app import App, Failure, Misuse, complain, emit, progress
 from swarmlet.cli.common import (
@@ -22,6 +23,7 @@ from swarmlet.docker.units import human_age
 from swarmlet.util.numerals import parse_duration
 from swarmlet.util.texts import shortened
 lazy from swarmlet.files.textfiles import decode
+lazy from swarmlet.model.fleet import UPGRADE
 lazy from swarmlet.stack.compose.interpolation import read_variables
 
 TYPE_CHECKING = False
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
 
     Pairs = tuple[tuple[str, str], ...]
 
+FAILED = "failed", "unhealthy"
 PATH = "/swarmlet/fleet"
 COLUMNS = (
     ("NAME", "Name"),
@@ -226,6 +229,7 @@ def inspect(app: App, names: tuple[str, ...], format_: str) -> None:
 @option("--env-add", type=PAIR, multiple=True, help="Set a variable for the site's Compose files.")
 @option("--env-file", type=File("rb"), metavar="FILE", help="Set those of a file; - is stdin.")
 @option("--env-rm", multiple=True, metavar="NAME", help="Remove a variable.")
+@option("-d", "--detach", is_flag=True, help="Do not wait until the sites have followed.")
 @_sites
 @pass_app
 def update(
@@ -236,9 +240,11 @@ def update(
     env_add: Pairs,
     env_file: IO[bytes] | None,
     env_rm: tuple[str, ...],
+    detach: bool,
 ) -> None:
     """Change the labels and variables of sites. They deploy what follows from that at once.
 
+    It waits for that, and exits with 1 if it fails at a site.
     Give secrets with --env-file: other users of this host can read a command line.
 
     swarmlet fleet update --label-add ring=canary --env-file shop07.env shop07
@@ -253,8 +259,32 @@ def update(
             if add or remove:
                 app.client.post(f"{PATH}/sites/{name}/{kind}", {"Add": add, "Remove": list(remove)})
         emit(name)
+        changed.append(name)
 
-    for_each(names, change)
+    changed: list[str] = []
+    try:
+        for_each(names, change)
+    finally:  # all sites work at the same time, and a failure at one hides no other
+        if not detach:
+            for_each(tuple(changed), partial(_await_orders, app))
+
+
+def _await_orders(app: App, site: str) -> None:
+    """Raises Failure unless the site runs all that it is to run, or will when it can."""
+    for _ in looks(app.client, every=0.5):
+        orders = app.client.get(f"{PATH}/sites/{site}/orders")
+        orders.pop(UPGRADE, None)
+        if all(one["State"] != "deploying" for one in orders.values()):
+            break
+    for name, one in orders.items():
+        if one["State"] not in FAILED:
+            progress(f"{site}: {name}: {one['State']}")
+    if failed := [
+        f"{site}: {name}: {one['Message']}"
+        for name, one in orders.items()
+        if one["State"] in FAILED
+    ]:
+        raise Failure("\n".join(failed))
 
 
 def _read_variables(file: IO[bytes]) -> dict[str, str]:

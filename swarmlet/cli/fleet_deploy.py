@@ -17,7 +17,9 @@ from swarmlet.cli.fleet import DURATION, PATH
 from swarmlet.cli.fleet_rollout import (
     STACKS,
     read_selector,
+    rollout_body,
     selected_sites,
+    show_groups,
     show_waves,
     watch,
     wave_options,
@@ -26,11 +28,12 @@ from swarmlet.cli.pull import pull
 from swarmlet.cli.stack import files_options, read_compose_file
 from swarmlet.client.sync import Refused
 from swarmlet.fields.errors import SpecError
+from swarmlet.model.fleet import SETTINGS, SITE_NAME
 from swarmlet.stack.compose.binds import FILES_MAX, TOO_MUCH
 from swarmlet.stack.plantext import plan_lines, write_differences
 from swarmlet.stack.sidecars import all_containers
 from swarmlet.stack.unattended import check_content, hide_values, unset_faults
-lazy from swarmlet.addons.fleet.project import SITE_NAME, Project, Unusable
+lazy from swarmlet.addons.fleet.project import Project, Unusable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -54,7 +57,6 @@ def deploy(
     profiles: tuple[str, ...],
     to: tuple[tuple[str, str], ...],
     pulls: bool,
-    backup_first: bool,
     plan: bool,
     detach: bool,
     **options: Any,
@@ -63,6 +65,8 @@ def deploy(
 
     swarmlet fleet deploy -c compose.yaml shop --to region=north --waves 1,25%,100%
     """
+    if stack == SETTINGS:
+        raise Failure(f"the name {stack} is that of `swarmlet fleet configure`; choose another")
     selector = read_selector(to)
     project = Project(
         stack=stack, directory=os.getcwd(), paths=files, env_files=env_files, profiles=profiles
@@ -78,9 +82,7 @@ def deploy(
     for image in images:
         if pulls or not _has_image(app, image):
             pull(app, image, quiet=True, out=progress)
-    body = {name.title(): value for name, value in options.items()}
-    body |= {"Project": project.pack(), "Images": images, "Selector": selector}
-    body |= {"BackupFirst": True} if backup_first else {}
+    body = rollout_body(selector, options) | {"Project": project.pack(), "Images": images}
     if plan:
         planned = app.client.post(f"{STACKS}/{stack}/plan", body)
         _show_changes(stacks, running, planned["Images"], variables)
@@ -107,7 +109,7 @@ class _Disk:
         return self.files[path].encode("latin-1")
 
     def list_files(self, path: str) -> dict[str, bool]:
-        found, names = {}, [""]
+        found, names = dict[str, bool](), [""]
         while names:
             whole = os.path.join(path, name).rstrip("/") if (name := names.pop()) else path
             mode = (os.lstat if name else os.stat)(whole).st_mode
@@ -195,10 +197,8 @@ def _show_changes(
     digests: Mapping[str, str],
     variables: Mapping[str, Mapping[str, str]],
 ) -> None:
-    """Sites that get the same changes are shown together. The output may end up in a CI log, so
-    it has the values of their variables only in the names of images.
-    """
-    groups: dict[tuple[str, ...], list[str]] = {}
+    """The output may end up in a CI log, so it has the sites' variables only in names of images."""
+    changes = {}
     for site, stack in sorted(stacks.items()):
         try:
             rows = write_differences(running(site), _pinned(stack, digests))
@@ -209,11 +209,8 @@ def _show_changes(
                 line if line.startswith("image: ") else hide_values(line, variables[site])
                 for line in row["Lines"]
             ]
-        groups.setdefault(tuple(plan_lines(rows)), []).append(site)
-    for lines, names in groups.items():
-        emit(f"At {_sites(names)}:")
-        for line in lines or ["Nothing would change."]:
-            emit(f"  {line}")
+        changes[site] = list(plan_lines(rows))
+    show_groups(changes)
 
 
 def _has_image(app: App, image: str) -> bool:

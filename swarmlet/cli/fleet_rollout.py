@@ -12,12 +12,12 @@ from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.common import format_option
 from swarmlet.cli.declare import Between, Choice, Parsed, argument, command, option, pass_app
 from swarmlet.cli.fleet import DURATION, PAIR, PATH
-from swarmlet.cli.output import show
+from swarmlet.cli.output import parse_time, show
 from swarmlet.client.sync import ClientError, Unreachable
 from swarmlet.docker.units import parse_size
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
 STACKS = f"{PATH}/stacks"
 COLUMNS = (
@@ -45,6 +45,8 @@ def wave_options[F: Callable[..., Any]](function: F) -> F:
         option("--bandwidth", type=size, help="Bytes a second that each site may fetch."),
         option("--soak", type=DURATION, default="1m", help=soak),
         option("--waves", default="1,25%,100%", help=waves),
+        option("--now", is_flag=True, help="Do not wait for the sites' maintenance windows."),
+        option("--first", type=PAIR, multiple=True, help="The first wave: sites with this label."),
         option("--to", type=PAIR, multiple=True, help="Only sites with this label, or name=SITE."),
     ):
         function = one(function)
@@ -53,8 +55,26 @@ def wave_options[F: Callable[..., Any]](function: F) -> F:
 
 def read_selector(to: tuple[tuple[str, str], ...]) -> dict[str, str]:
     if len(dict(to)) < len(set(to)):
-        raise Misuse("--to: a site must have all of the labels, so a key can have only one value")
+        raise Misuse("a site must have all of the labels, so a key can have only one value")
     return dict(to)
+
+
+def rollout_body(selector: Mapping[str, str], options: Mapping[str, Any]) -> dict[str, Any]:
+    """*options* are flags by their names. A hub that runs 1.0.0 refuses the newer ones."""
+    body = {name.title().replace("_", ""): value for name, value in options.items()}
+    body |= {"Selector": selector, "First": read_selector(body["First"])}
+    return {key: it for key, it in body.items() if it or key not in ("First", "Now", "BackupFirst")}
+
+
+def show_groups(changes: Mapping[str, Sequence[str]]) -> None:
+    """Sites that get the same changes are shown together."""
+    groups: dict[tuple[str, ...], list[str]] = {}
+    for site, some in sorted(changes.items()):
+        groups.setdefault(tuple(some), []).append(site)
+    for lines, names in groups.items():
+        emit(f"At site{'s' * (len(names) > 1)} {', '.join(names)}:")
+        for line in lines or ["Nothing would change."]:
+            emit(f"  {line}")
 
 
 def selected_sites(app: App, selector: Mapping[str, str]) -> list[str]:
@@ -115,6 +135,13 @@ def watch(app: App, stack: str, number: int) -> None:
 def _conclude(rollout: Mapping[str, Any], outcome: str) -> None:
     if offline := [site["Name"] for site in rollout["Sites"] if site["State"] == "offline"]:
         progress(f"Offline, and so not reached: {' '.join(offline)}")
+    if outcome == "scheduled":
+        emit("The rollout goes on in the maintenance windows of these sites:")
+        for site in (site for site in rollout["Sites"] if site["DueAt"]):
+            emit(f"  {site['Name']}: {due_text(site)}")
+        if later := [site["Name"] for site in rollout["Sites"] if site["State"] == "waiting"]:
+            emit(f"In later waves: {' '.join(later)}")
+        return
     if outcome == "succeeded":
         emit(f"The rollout is {rollout['Phase']}: {_counts(rollout)}.")
         return
@@ -122,6 +149,11 @@ def _conclude(rollout: Mapping[str, Any], outcome: str) -> None:
     if rollout["Phase"] in ("complete", "rolled back"):
         raise Failure(f"{rollout['Message']}; so not all sites are well: {_counts(rollout)}")
     raise Failure(f"the {_phase(rollout)}")
+
+
+def due_text(site: Mapping[str, Any]) -> str:
+    """In the time zone of this machine."""
+    return time.strftime("due %Y-%m-%d %H:%M %Z", time.localtime(parse_time(site["DueAt"])))
 
 
 def _show_evidence(rollout: Mapping[str, Any]) -> None:
@@ -166,7 +198,7 @@ def rollout(
 
     `resume` has the sites that have failed try again. `rollback` returns all sites to the revision
     before. `rm` makes the hub forget the stack, which the sites keep running. The rollout of
-    `fleet upgrade` has the name swarmlet.
+    `fleet upgrade` has the name swarmlet, and that of `fleet configure` swarmlet-settings.
 
     swarmlet fleet rollout status shop
     swarmlet fleet rollout resume shop --skip shop12
@@ -196,6 +228,7 @@ def _show_status(app: App, stack: str | None, format_: str) -> None:
         found = app.client.get(f"{STACKS}/{stack}")
         progress(f"The {_phase(found)}")
         sites = [site | {"Revision": str(site["Revision"] or "")} for site in found["Sites"]]
+        sites = [one | ({"Message": due_text(one)} if one.get("DueAt") else {}) for one in sites]
         runs = ("VERSION", "Version") if found["Release"] else ("REVISION", "Revision")
         show(sites, (("SITE", "Name"), runs, ("STATE", "State"), ("MESSAGE", "Message")), format_)
         if not format_:

@@ -9,6 +9,7 @@ from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.fleet import DURATION, PATH
 from swarmlet.cli.fleet_rollout import (
     read_selector,
+    rollout_body,
     selected_sites,
     show_waves,
     watch,
@@ -42,8 +43,7 @@ def upgrade(
     selector = read_selector(to)
     packages = {file: describe_package(file) for file in files}
     sites, release = selected_sites(app, selector), packages[files[0]]["Version"]
-    body = {name.title(): value for name, value in options.items()}
-    body |= {"Packages": list(packages.values()), "Selector": selector}
+    body = rollout_body(selector, options) | {"Packages": list(packages.values())}
     planned = app.client.post(f"{PATH}/upgrade/plan", body)  # it refuses before a long upload
     if set(sites) <= set(planned["Ahead"]):
         raise Failure(f"these sites run a newer version than {release}, and none is downgraded")

@@ -12,12 +12,10 @@ from swarmlet.cli.output import show
 from swarmlet.cli.proxies import (
     CA_PATH,
     access_log_option,
-    domain_option,
     enable_proxy,
     explain_root,
     finish_option,
     names_left_out,
-    node_label_option,
     overlap_option,
     print_root,
     rotate_option,
@@ -25,6 +23,8 @@ from swarmlet.cli.proxies import (
     troubles_of,
     trusted_option,
 )
+from swarmlet.cli.settings import setting_options
+from swarmlet.sitefile.table import INGRESS, write_document
 lazy from swarmlet.addons.ingress import proxy
 lazy from swarmlet.addons.ingress.guards import read_logins
 lazy from swarmlet.addons.ingress.sni import Certificates
@@ -53,39 +53,9 @@ COLUMNS = (
 
 
 @command()
-@node_label_option
-@option("--listen", default=":80", help="Address and port for HTTP; '' for none.")
-@option("--listen-tls", default=":443", help="Address and port for HTTPS; '' for none.")
-@option(
-    "--acme",
-    default="",
-    metavar="EMAIL",
-    help="Get certificates from Let's Encrypt with this contact, and agree to its terms.",
-)
-@option("--acme-directory", default="", metavar="URL", help="Use another ACME CA.")
-@option("--acme-ca", default="", metavar="PATH", help="Root that signs that CA's own HTTPS, PEM.")
-@option(
-    "--swarm-ca",
-    is_flag=True,
-    help="Sign certificates with the swarm's own CA; with --acme, where that gives none.",
-)
-@domain_option
-@trusted_option
-@access_log_option
+@setting_options(*INGRESS)
 @pass_app
-def enable(
-    app: App,
-    node_label: str,
-    listen: str,
-    listen_tls: str,
-    acme: str,
-    acme_directory: str,
-    acme_ca: str,
-    swarm_ca: bool,
-    domains: tuple[str, ...],
-    proxies: tuple[str, ...],
-    access_log: bool,
-) -> None:
+def enable(app: App, **values: Any) -> None:
     """Run the ingress on every node, or on those with a label.
 
     It hands requests to services by their routes. A host's certificate is a secret with the label
@@ -95,26 +65,17 @@ def enable(
     swarmlet service create --name shop --route shop.example.com:8080 shop:1
     swarmlet ingress enable --acme ops@example.com
     """
-    document = {
-        "NodeLabel": node_label,
-        "Listen": listen,
-        "ListenTLS": listen_tls,
-        "TrustedProxies": list(proxies),
-        "AccessLog": access_log,
-        "ACMEEmail": acme,
-        "ACMEDirectory": acme_directory,
-        "ACMERoots": _read_roots(acme_ca) if acme_ca else "",
-        "SwarmCA": swarm_ca,
-    } | ({"Domains": list(domains)} if domains else {})
+    roots = _read_roots(values["acme_ca"]) if values["acme_ca"] else ""
+    document = write_document(INGRESS, values | {"acme_ca": roots})
     settings_of(NAME, document)
     before = app.client.get(f"/swarmlet/proxies/{NAME}").get("Settings") or {}
     enable_proxy(app, NAME, TITLE, document)
     for key, flag in ("ACMEEmail", "--acme"), ("SwarmCA", "--swarm-ca"):
         if before.get(key) and not document[key]:
             complain(f"{flag} is off now, so its certificates are not served; give it to keep them")
-    if acme:
+    if values["acme"]:
         emit("certificates are ordered for the routes' hosts; `swarmlet ingress ls` shows them")
-    if swarm_ca:
+    if values["swarm_ca"]:
         emit("clients must trust the root that `swarmlet ingress ca` prints")
         explain_root(app, NAME)
 

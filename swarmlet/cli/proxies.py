@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from swarmlet.cli.app import App, Failure, Misuse, complain, emit, progress
-from swarmlet.cli.declare import Parsed, option
+from swarmlet.cli.declare import Parsed, declared, option
+from swarmlet.cli.settings import option_for
 from swarmlet.client.waiting import looks
+from swarmlet.sitefile import table
 from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.client.sync import Refused
 lazy from swarmlet.fields.errors import SpecError
@@ -21,28 +23,9 @@ if TYPE_CHECKING:
 WAIT_SECONDS = 30.0
 CA_PATH = "/swarmlet/ingress/ca"
 
-node_label_option = option(
-    "--node-label",
-    default="",
-    metavar="KEY[=VALUE]",
-    help="Run it only on the nodes with this label.",
-)
-trusted_option = option(
-    "--trusted-proxy",
-    "proxies",
-    multiple=True,
-    metavar="ADDRESS",
-    help="Address or subnet of a proxy whose X-Forwarded-For is passed on.",
-)
-access_log_option = option("--access-log", is_flag=True, help="Log each request as a line of JSON.")
-domain_option = option(
-    "--domain",
-    "domains",
-    multiple=True,
-    metavar="DOMAIN",
-    help="Let the swarm's CA sign all names in this domain. A later one needs a new root on every "
-    "device.",
-)
+node_label_option = declared(option_for(table.NODE_LABEL))
+trusted_option = declared(option_for(table.TRUSTED_PROXIES, "proxies"))
+access_log_option = declared(option_for(table.ACCESS_LOG))
 rotate_option = option(
     "--rotate", is_flag=True, help="Make a new root, for the names and domains in use now."
 )

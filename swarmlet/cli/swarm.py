@@ -28,17 +28,19 @@ from swarmlet.cli.declare import (
 )
 from swarmlet.cli.output import label_fields, parse_time, show
 from swarmlet.cli.quorum import warn_of_few_managers, warn_of_quorum
+from swarmlet.cli.settings import setting_options
 from swarmlet.cli.terminal import Meter
 from swarmlet.client.sync import ClientError, Refused
 from swarmlet.docker.parsing import parse_pair
-from swarmlet.docker.units import human_age, parse_size
+from swarmlet.docker.units import human_age
+from swarmlet.sitefile import table
 from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.cli.watch import watch_rotation
 lazy from swarmlet.stack.convergence import rotation_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
     from typing import Any
 
 DURATION = Parsed(parse_duration, "duration")
@@ -77,49 +79,6 @@ _autolock = option(
     type=Choice("true", "false"),
     help="Require a key to unlock a manager after it was restarted.",
 )
-_encrypt_networks = option(
-    "--encrypt-networks",
-    bare="true",
-    type=Choice("true", "false"),
-    help="Encrypt the overlay networks that have no option `encrypted` of their own, and the "
-    "ingress network (default in a new swarm: true).",
-)
-
-
-_cert_expiry = option(
-    "--cert-expiry", type=DURATION, help="How long a node's certificate is valid, such as 2160h."
-)
-_heartbeat = option(
-    "--dispatcher-heartbeat",
-    type=DURATION,
-    help="Time between two heartbeats of a node, such as 2s.",
-)
-_task_history = option(
-    "--task-history-limit",
-    type=Between(-1),
-    help="Number of ended tasks to keep in the history of each slot.",
-)
-_daemon_grace = option(
-    "--daemon-grace",
-    type=DURATION,
-    help="How long a node keeps its tasks while only its daemon is down (default 30s), "
-    "as in a restart or an upgrade.",
-)
-_image_copies = option(
-    "--image-copies",
-    type=Between(1),
-    help="Number of nodes on which to keep an image that a service needs, at least (default 2).",
-)
-
-
-#: Stored and shown for Docker's scripts; managers decide themselves when to take a snapshot.
-RAFT = {"max_snapshots": "KeepOldSnapshots", "snapshot_interval": "SnapshotInterval"}
-
-
-def _raft_settings[F: Callable[..., Any]](function: F) -> F:
-    for name in RAFT:
-        function = option(f"--{name.replace('_', '-')}", type=Between(0), hidden=True)(function)
-    return function
 
 
 @command()
@@ -144,17 +103,11 @@ def _raft_settings[F: Callable[..., Any]](function: F) -> F:
     type=Between(8, 29),
     help="Length of a subnet's mask in that range, such as 24.",
 )
-@_cert_expiry
-@_heartbeat
-@_task_history
-@_daemon_grace
-@_image_copies
+@setting_options(*table.SWARM)
 @_data_path
 @_autolock
-@_encrypt_networks
 @option("--force-new-cluster", is_flag=True, help="As `swarmlet recover`, without a question.")
 @refused_option("--external-ca", reason="the cluster has a CA of its own")
-@_raft_settings
 @pass_app
 def init(app: App, **options: Any) -> None:
     """Create a swarm, with this node as its first manager.
@@ -204,23 +157,11 @@ def _tell_encryption(app: App) -> None:
 
 
 def _spec(options: dict[str, Any]) -> dict[str, Any]:
-    spec: dict[str, Any] = {}
-    if options["task_history_limit"] is not None:
-        limit = options["task_history_limit"]
-        spec["Orchestration"] = {"TaskHistoryRetentionLimit": limit}
-    if raft := {field: options[name] for name, field in RAFT.items() if options[name] is not None}:
-        spec["Raft"] = raft
-    if options["dispatcher_heartbeat"] is not None:
-        spec["Dispatcher"] = {"HeartbeatPeriod": options["dispatcher_heartbeat"]}
-    if options["cert_expiry"] is not None:
-        spec["CAConfig"] = {"NodeCertExpiry": options["cert_expiry"]}
+    encrypts = options["encrypt_networks"]
+    values = options | {"encrypt_networks": encrypts and encrypts == "true"}
+    spec = table.write_document((*table.SWARM, *table.VOLUMES), values)
     if options["autolock"] is not None:
         spec["EncryptionConfig"] = {"AutoLockManagers": options["autolock"] == "true"}
-    if options["encrypt_networks"] is not None:
-        spec["Swarmlet"] = {"EncryptNetworks": options["encrypt_networks"] == "true"}
-    for option_, field in (("daemon_grace", "DaemonGrace"), ("image_copies", "ImageCopies")):
-        if options[option_] is not None:
-            spec.setdefault("Swarmlet", {})[field] = options[option_]
     return spec
 
 
@@ -344,33 +285,7 @@ def _tell_grace_periods(app: App) -> None:
 
 
 @command()
-@_cert_expiry
-@_heartbeat
-@_task_history
-@option(
-    "--gossip-preset",
-    type=Choice("auto", "lan", "fast", "wan", "edge"),
-    help="Timings of gossip: how often nodes probe each other, and how patient they are. "
-    "auto: lan, or wan if round trips are long.",
-)
-@option(
-    "--gossip-set",
-    "gossip_knobs",
-    multiple=True,
-    metavar="NAME=VALUE",
-    help="Change one setting of the preset, such as probe_period=2s; NAME= resets it.",
-)
-@option("--gossip-key-life", type=DURATION, help="Time between two changes of the gossip key.")
-@_daemon_grace
-@_image_copies
-@option(
-    "--volume-copies",
-    type=Between(0, 3),
-    help="Replicate new named volumes of single replicas with so many copies; 0 turns that off.",
-)
-@option(
-    "--volume-size", type=Parsed(parse_size, "size"), help="Size of those volumes, such as 10g."
-)
+@setting_options(*table.SWARM, *table.GOSSIP, *table.VOLUMES)
 @option("--rotate-gossip-key", is_flag=True, help="Change the gossip key now.")
 @option(
     "--rotate-log-key",
@@ -378,9 +293,7 @@ def _tell_grace_periods(app: App) -> None:
     help="Change the keys with which managers encrypt their logs.",
 )
 @_autolock
-@_encrypt_networks
 @refused_option("--external-ca", reason="the cluster has a CA of its own")
-@_raft_settings
 @pass_app
 def update(app: App, **options: Any) -> None:
     """Change settings of the swarm.
@@ -390,10 +303,7 @@ def update(app: App, **options: Any) -> None:
     swarmlet update --task-history-limit 3
     """
     changes = _spec(options)
-    for name, field in (("volume_copies", "VolumeCopies"), ("volume_size", "VolumeSize")):
-        if options[name] is not None:
-            changes.setdefault("Swarmlet", {})[field] = options[name]
-    gossip = any(options[name] for name in ("gossip_preset", "gossip_knobs"))
+    gossip = any(options[name] for name in ("gossip_preset", "gossip_set"))
     gossip = gossip or options["gossip_key_life"] is not None
     rotations = {
         "rotateGossipKey": options["rotate_gossip_key"] or None,
@@ -423,7 +333,7 @@ def _gossip(current: dict[str, Any], options: dict[str, Any]) -> dict[str, Any]:
     if options["gossip_key_life"] is not None:
         changed["GossipKeyLife"] = options["gossip_key_life"]
     knobs = dict(current["GossipKnobs"])
-    for text in options["gossip_knobs"]:
+    for text in options["gossip_set"]:
         name, equals, value = text.partition("=")
         if not equals or not name:
             raise Misuse(f"--gossip-set {text}: write NAME=VALUE, as probe_period=2s")

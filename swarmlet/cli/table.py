@@ -78,6 +78,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         "alert": ("", "Send messages when something is wrong"),
         "dashboard": ("", "Serve a web interface and the API by HTTPS"),
         "fleet": ("", "Watch and reach many swarms from one"),
+        "site": ("", "Apply or export all settings of the swarm as one file"),
         "node": ("", "Manage the nodes of the swarm"),
         "service": ("", "Manage services: containers that the swarm keeps running"),
         "stack": ("", "Manage stacks: the services of a Compose file"),
@@ -202,6 +203,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "join": ("fleet:join", "Make this swarm a site"),
             "ls": ("fleet:ls", "List the sites, with their verdicts"),
             "inspect": ("fleet:inspect", "Show sites and their last reports"),
+            "configure": ("fleet_configure:configure", "Roll a site file out to sites, in waves"),
             "deploy": ("fleet_deploy:deploy", "Roll a Compose file out to sites, in waves"),
             "upgrade": ("fleet_upgrade:upgrade", "Upgrade swarmlet on sites, in waves"),
             "rollout": ("fleet_rollout:rollout", "Show, pause, resume or roll back rollouts"),
@@ -212,6 +214,14 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "status": ("fleet:status", "Show this swarm's part in a fleet, and its link"),
             "access": ("fleet:access", "Restrict the hub to viewing this site, or lift that"),
             "leave": ("fleet:leave", "Take this swarm out of its fleet"),
+        },
+    ),
+    "site": (
+        "Keep the settings of a swarm in one file: addresses, ingress, alerts, backups and more.",
+        {
+            "apply": ("site:apply", "Give the swarm the settings of a site file"),
+            "export": ("site:export", "Print the settings of this swarm as a site file"),
+            "schema": ("site:schema", "Print the JSON Schema of the site file"),
         },
     ),
     "context": (

@@ -92,6 +92,9 @@ def advance(rollout: Rollout, sites: Mapping[str, Standing], index: int) -> Roll
     if any(one in (Standing.BUSY, Standing.RECONNECTING) for one in admitted.values()):
         return rollout
     ready = [name for name, one in waiting.items() if one is not Standing.OFFLINE]
+    if not rollout.admitted and (first := waiting.keys() & rollout.first):
+        # No other site takes their place unless one of them has had the revision.
+        return replace(rollout, admitted=tuple(name for name in ready if name in first))
     members = [sites[name] for name in rollout.admitted[rollout.wave_start :] if name in sites]
     if members and Standing.PROVED not in members:
         # All of this wave have gone offline. The revision may be the cause, so only one more site

@@ -6,6 +6,7 @@ import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from posixpath import normpath
+from typing import Any
 lazy import hashlib
 
 from swarmlet.fields.errors import SpecError
@@ -37,6 +38,7 @@ LOCAL_SHARE_BYTES, REMOTE_SHARE_BYTES = 64 << 20, 1 << 20
 CA, SSH_KEY, KNOWN_HOSTS, OPTIONS = SETTINGS = (
     *("SWARMLET_CACERT", "SWARMLET_SSH_KEY", "SWARMLET_SSH_KNOWN_HOSTS", "SWARMLET_OPTIONS"),
 )
+_KEYS = frozendict(cacert=CA, ssh_key=SSH_KEY, known_hosts=KNOWN_HOSTS)
 PROXIES = ("HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY")
 
 _REMOTE = re.compile(r"(s3|sftp|rest|b2|azure|gs|swift|rclone):[^\0\n]+")
@@ -72,6 +74,23 @@ def check_access(repository: str, password: str, variables: Mapping[str, str]) -
         raise SpecError("option", "give one such as s3.bucket-lookup=dns, which names no program")
     if SSH_KEY in variables and not (repository.startswith("sftp:") and KNOWN_HOSTS in variables):
         raise SpecError("SSH key", "is for an sftp: repository, and needs the server's host key")
+
+
+def variables_of(access: Mapping[str, Any]) -> dict[str, str]:
+    """A schedule's variables for the settings that open its repository (sitefile/table.py)."""
+    own = {name: access.get(key) for key, name in _KEYS.items()}
+    own |= dict.fromkeys(PROXIES[:2], access["proxy"]) | {OPTIONS: " ".join(access["options"])}
+    return dict(access["env"]) | {name: text for name, text in own.items() if text}
+
+
+def access_of(variables: Mapping[str, str]) -> dict[str, Any]:
+    """The settings from which variables_of() makes *variables*."""
+    env = dict(variables)
+    access: dict[str, Any] = {key: env.pop(name, "").strip() for key, name in _KEYS.items()}
+    access |= {"options": env.pop(OPTIONS, "").split(), "proxy": ""}
+    if env.get(PROXIES[0], "") == env.get(PROXIES[1]):
+        access["proxy"], _ = map(env.pop, PROXIES[:2])
+    return access | {"env": env}
 
 
 def is_new_variable(name: str) -> bool:

@@ -41,6 +41,10 @@ ORIGINAL_SECONDS: Final = 600.0
 STACKS_MAX: Final = 16
 #: The name of the rollout that upgrades swarmlet itself. No stack of a fleet may have it.
 UPGRADE: Final = "swarmlet"
+#: That of the rollout of the sites' settings, and the condition that somebody has changed those.
+SETTINGS, SETTINGS_DRIFT = "swarmlet-settings", "settings-drift"
+#: The variable that has the name of the site.
+SITE_NAME: Final = "SWARMLET_SITE"
 #: Together they fit into the settings of a followed stack.
 PROJECT_CHARACTERS_MAX, VARIABLES_CHARACTERS_MAX = 96 << 10, 16 << 10
 STACK_STATES: Final = "deploying", "deployed", "unhealthy", "failed"
@@ -186,13 +190,23 @@ def read_report_untrusted(document: Any) -> dict[str, Any]:
         "ViewOnly": fields.flag("ViewOnly"),
         "Stacks": {_plain(name, 63): _read_stack(Fields(one.value)) for name, one in stacks},
         "Upgrade": None if upgrade is None else _read_stack(upgrade),
+        "Settings": None
+        if (settings := fields.child("Settings")) is None
+        else _read_stack(settings),
+        "TakesSettings": fields.flag("TakesSettings"),  # a site that runs 1.0.0 does not
+        "Drift": _plain(fields.text("Drift"), MESSAGE_CHARACTERS_MAX),
     }
 
 
 def rollouts_in(report: Mapping[str, Any]) -> dict[str, Any]:
     """How far a site is with each rollout, by its name. *report* may be empty."""
-    upgrade = report.get("Upgrade")
-    return {**report.get("Stacks", {}), **({UPGRADE: upgrade} if upgrade else {})}
+    own = {UPGRADE: report.get("Upgrade"), SETTINGS: report.get("Settings")}
+    return {**report.get("Stacks", {}), **{name: one for name, one in own.items() if one}}
+
+
+def awaiting_window(due_at: float) -> dict[str, Any]:
+    """What a site reports of an order for which it has fetched everything."""
+    return {"State": "deploying", "Message": "it awaits its maintenance window", "DueAt": due_at}
 
 
 def _read_stack(fields: Fields) -> dict[str, Any]:
@@ -204,6 +218,7 @@ def _read_stack(fields: Fields) -> dict[str, Any]:
         "Serial": serial,
         "State": state if state in STACK_STATES else "deploying",
         "Message": _plain(fields.text("Message"), MESSAGE_CHARACTERS_MAX),
+        "DueAt": min(max(fields.number("DueAt"), 0.0), 2.0**35),
         "Evidence": "\n".join(map(_plain, fields.text("Evidence")[:EVIDENCE_MAX].splitlines())),
         "Warnings": [_plain(text, 300) for text in fields.texts("Warnings")[:WARNINGS_MAX]],
     }

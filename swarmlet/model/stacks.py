@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 lazy from zoneinfo import ZoneInfo
 
@@ -82,6 +82,16 @@ def is_in_window(window: str, zone: str, now: float) -> bool:
     local = datetime.fromtimestamp(now, UTC).astimezone(parse_zone(zone))
     minute = local.hour * 60 + local.minute
     return start <= minute < end if start < end else not end <= minute < start
+
+
+def next_opening(window: str, zone: str, now: float) -> float:
+    """When the window next begins; 0.0 if it is open. It follows daylight saving time."""
+    if is_in_window(window, zone, now):
+        return 0.0
+    hour, minute = divmod(parse_window(window)[0], 60)
+    today = datetime.fromtimestamp(now, parse_zone(zone)).replace(second=0, microsecond=0)
+    days = (today.replace(hour=hour, minute=minute) + timedelta(days) for days in range(3))
+    return next(at for day in days if (at := day.timestamp()) > now)
 
 
 def check_grants(grants: Collection[str]) -> tuple[str, ...]:

@@ -97,7 +97,7 @@ class Restic:
                 except BackupError:
                     raise exc from None
         elif not Path(self.repository, "config").exists():
-            _check_new_directory(Path(self.repository), on_root_disk=on_root_disk)
+            check_new_directory(Path(self.repository), on_root_disk=on_root_disk)
             self._call("init", seconds=OPEN_SECONDS)
         return self.identify()
 
@@ -340,7 +340,7 @@ def _stop(process: subprocess.Popen[bytes]) -> None:
             pipe.close()
 
 
-def _check_new_directory(path: Path, *, on_root_disk: bool) -> None:
+def check_new_directory(path: Path, *, on_root_disk: bool) -> None:
     if path.exists() and any(one.name != "lost+found" for one in path.iterdir()):
         raise BackupError(f"{path} is neither empty nor a repository of restic's")
     nearest = next(one for one in (path, *path.parents) if one.exists())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import field, replace
 from typing import Any
 
@@ -36,6 +36,12 @@ class Survey:
     sources: list[Source] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     silent: set[str] = field(default_factory=set)  # nodes whose volumes are not all known
+
+
+def undecided(sources: Iterable[Source], choice: Choice) -> list[str]:
+    return sorted(
+        {one.volume.name for one in sources if one.is_saved(choice) is None and not one.fault}
+    )
 
 
 def survey(client: Client, without: Collection[str], *, measures: bool = False) -> Survey:

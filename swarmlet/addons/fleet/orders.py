@@ -11,11 +11,12 @@ import trio
 
 from swarmlet.addons.fleet import greeting
 from swarmlet.addons.fleet.multiplexer import Channel, Multiplexer
+from swarmlet.addons.fleet.settings import for_site
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError
 from swarmlet.http.upstream import Broken
 from swarmlet.images.reference import is_blob_digest
-from swarmlet.model.fleet import UPGRADE, rollouts_in
+from swarmlet.model.fleet import SETTINGS, UPGRADE, rollouts_in
 from swarmlet.util.waiting import Notifier
 lazy from swarmlet.addons.fleet.project import Project
 
@@ -55,7 +56,8 @@ def with_shares(site: str, message: Mapping[str, Any]) -> dict[str, Any]:
             share, used = Project(stack=name, directory="/", fault=fault), {}
         orders[name] = {**order, "Project": share.pack(), "Variables": used}
         variables |= used  # for a site of 1.0.0
-    return {**message, "Orders": orders, "Variables": variables}
+    settings = message["Settings"] and for_site(site, message["Settings"], message["Variables"])
+    return {**message, "Orders": orders, "Variables": variables, "Settings": settings}
 
 
 class Orders:
@@ -93,7 +95,8 @@ class Orders:
             name: {"ID": order["ID"], **revisions[order["Revision"]]}
             for name, order in own["Orders"].items()
         }
-        upgrade = orders.pop(UPGRADE, None)
+        upgrade, settings = orders.pop(UPGRADE, None), orders.pop(SETTINGS, None)
+        settings = settings if report["TakesSettings"] else None
         new = {
             name: order
             for name, order in orders.items()
@@ -101,8 +104,9 @@ class Orders:
         }
         # It keeps following a stack for which it has no order now, as while a rollout is halted.
         names = sorted({*orders, *(report["Stacks"].keys() & self._known["Stacks"].keys())})
-        variables = own["Variables"] if new else {}
-        return {"Stacks": names, "Orders": new, "Variables": variables, "Upgrade": upgrade}
+        variables = own["Variables"] if new or settings else {}
+        message = {"Stacks": names, "Orders": new, "Variables": variables}
+        return message | {"Upgrade": upgrade, "Settings": settings}
 
     async def send(self, site: str, channel: Channel, reports: LatestReport) -> None:
         """Return when the link has ended."""
@@ -113,7 +117,7 @@ class Orders:
                 rung = reports.changed.rung
                 if (new := self.message_for(site, reports.report)) and new != sent:
                     sent = new
-                    if new["Orders"]:
+                    if new["Orders"] or new["Settings"]:
                         new = await trio.to_thread.run_sync(
                             with_shares, site, new, limiter=self._translating
                         )

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Protocol
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.model.fleet import SITE_NAME
 from swarmlet.stack.compose.environment import PROJECT_NAME, NoFile, Sources
 from swarmlet.stack.compose.interpolation import write_variables
 from swarmlet.stack.compose.loader import load
@@ -24,9 +25,6 @@ from swarmlet.stack.document import Findings, Unreadable
 from swarmlet.stack.serialization import dump_stack, load_stack
 from swarmlet.stack.unattended import hide_values, without_values
 from swarmlet.util.records import dataclass
-
-#: The variable that has the name of the site.
-SITE_NAME = "SWARMLET_SITE"
 
 
 class Unusable(Exception):

@@ -19,6 +19,7 @@ import trio
 from swarmlet import VERSION
 from swarmlet.addons.fleet import escrow, greeting, images
 from swarmlet.addons.fleet.multiplexer import Channel, Multiplexer
+from swarmlet.addons.fleet.settings import Settings
 from swarmlet.addons.fleet.stacks import Stacks
 from swarmlet.addons.fleet.upgrade import Upgrade
 from swarmlet.client.asyncclient import Daemon
@@ -29,6 +30,7 @@ from swarmlet.http.serving import contained
 from swarmlet.model.fleet import (
     ORIGINAL_SECONDS,
     PROCESS_SOCKET,
+    SETTINGS_DRIFT,
     TAKEN_OVER,
     TUNNEL_SOCKET,
     read_report_untrusted,
@@ -71,11 +73,13 @@ class Agent:
         self._upgrade = Upgrade(daemon)
         self._offer, self._offered = trio.open_memory_channel[tuple[Channel, trio.Event]](0)
         self._ordered = Notifier()
+        self._settings = Settings(daemon, self._ordered)
 
     async def run(self, folder: Path) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(serve_unix, folder / PROCESS_SOCKET, self._respond)
             nursery.start_soon(self._upgrade.fetch_packages)
+            nursery.start_soon(self._settings.run)
             backoff = Backoff(BACKOFF_MIN, BACKOFF_MAX)
             while True:
                 began, pause = trio.current_time(), 0.0
@@ -172,7 +176,8 @@ class Agent:
             rung = self._ordered.rung
             if (report := await self._report()) != sent:
                 await greeting.send(channel, sent := report)
-            is_busy = any(one["State"] == "deploying" for one in rollouts_in(report).values())
+            orders = rollouts_in(report).values()
+            is_busy = any(one["State"] == "deploying" and not one["DueAt"] for one in orders)
             with trio.move_on_after(BUSY_LOOK_SECONDS if is_busy else LOOK_SECONDS):
                 await self._ordered.wait_beyond(rung)
 
@@ -181,17 +186,19 @@ class Agent:
             message = await greeting.receive(channel, ORDERS_BYTES_MAX)
             if not self._view_only:
                 self._stacks.message = message
+                self._settings.take(message.get("Settings"))
                 self._upgrade.take(message.get("Upgrade"))
                 self._ordered.ring()
 
     async def _report(self) -> dict[str, Any]:
-        follows, stacks, upgrade = {}, {}, None
+        follows, stacks, upgrade, settings = {}, {}, None, None
         with trio.move_on_after(STATUS_SECONDS), suppress(ClientError):  # the status says why
-            follows = await self._stacks.update()
+            follows = await self._stacks.update(holds_new=self._settings.is_pending)
         try:
             status = await self._daemon.ask("GET", "/swarmlet/status", seconds=STATUS_SECONDS)
             if status["Source"] == "leader":  # no other knows whether they are healthy
                 stacks = self._stacks.report(follows, status["Conditions"])
+                settings = self._settings.report(status["Conditions"])
                 with trio.move_on_after(STATUS_SECONDS), suppress(ClientError):
                     upgrade = await self._upgrade.step(status["Conditions"])
         except ClientError as exc:
@@ -199,5 +206,7 @@ class Agent:
             lost = {"ID": "no-daemon", "Severity": "critical", "Summary": summary}
             status = {"Verdict": "critical", "Conditions": [lost | {"Cause": str(exc)}]}
         own = {"Version": VERSION, "ViewOnly": self._view_only, "Stacks": stacks}
-        own["Upgrade"] = upgrade
+        drift = (one["Cause"] for one in status["Conditions"] if one["ID"] == SETTINGS_DRIFT)
+        own |= {"Upgrade": upgrade, "Settings": settings, "TakesSettings": True}
+        own["Drift"] = next(drift, "")
         return read_report_untrusted(status | (status.get("Overview") or {}) | own)

@@ -12,7 +12,7 @@ from typing import Any
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import Refused
 from swarmlet.docker.times import nanoseconds
-from swarmlet.model.fleet import IMAGES_MISSING, SOURCE, parse_order_id
+from swarmlet.model.fleet import IMAGES_MISSING, SOURCE, awaiting_window, parse_order_id
 from swarmlet.model.stacks import failed_task_lines
 
 PATH = "/swarmlet/stacks"
@@ -37,9 +37,13 @@ class Stacks:
         self.message: Mapping[str, Any] | None = None
         #: The ID and the reason of each order that could not be stored.
         self._refused: dict[str, tuple[str, str]] = {}
+        self._held: dict[str, str] = {}  # the IDs of those that wait for the site's settings
 
-    async def update(self) -> dict[str, Any]:
-        """Store what the hub has ordered, and return each stack's Follow. Raises ClientError."""
+    async def update(self, *, holds_new: bool = False) -> dict[str, Any]:
+        """Store what the hub has ordered, and return each stack's Follow. Raises ClientError.
+
+        With *holds_new*, a stack that the site does not have yet waits for a later call.
+        """
         follows, message = await self._follows(), self.message
         if message is None:
             return follows
@@ -48,11 +52,15 @@ class Stacks:
         for name, follow in follows.items():
             if follow["Source"] == SOURCE and name not in names:
                 await self._daemon.ask("DELETE", f"{PATH}/{name}/follow")
-        for name in message["Orders"].keys() & names:
+        orders = {name: one for name, one in message["Orders"].items() if name in names}
+        self._held = {
+            name: one["ID"] for name, one in orders.items() if holds_new and name not in follows
+        }
+        for name in orders.keys() - self._held.keys():
             await self._store(
                 name, message["Orders"][name], message["Variables"], follows.get(name)
             )
-        if self.message is message:
+        if self.message is message and not self._held:
             self.message = None
         return await self._follows()
 
@@ -76,7 +84,7 @@ class Stacks:
         ):
             return
         settings = {"ID": order["ID"], "Site": self._site, "Images": json.dumps(order["Images"])}
-        settings |= {"Earlier": "true"} if order.get("Earlier") else {}
+        settings |= {key: "true" for key in ("Earlier", "Waits") if order.get(key)}
         variables = order.get("Variables", variables)
         body = {
             "Source": SOURCE,
@@ -111,6 +119,8 @@ class Stacks:
         for key in ("Evidence", "Warnings"):  # the hub takes reports only up to a size
             for one in [one for one in found.values() if one[key]][DETAILED_MAX:]:
                 del one[key]
+        for name, id_ in self._held.items():
+            found[name] = {"ID": id_, "State": "deploying", "Message": "it waits for the settings"}
         for name, (id_, reason) in self._refused.items():
             found[name] = {"ID": id_, "State": "failed", "Message": reason}
         return found
@@ -118,7 +128,7 @@ class Stacks:
 
 def _state_of(
     name: str, follow: Mapping[str, Any], conditions: Sequence[Mapping[str, str]]
-) -> dict[str, str]:
+) -> dict[str, Any]:
     id_, error = follow["Settings"]["ID"], follow["Error"]
     if follow["Applied"] == id_:
         for one in conditions:
@@ -129,4 +139,6 @@ def _state_of(
     # An error without a wanted ID is that of a leader which was away for a moment.
     if id_ in follow["Rejected"] or (error and follow["Wanted"] and IMAGES_MISSING not in error):
         return {"State": "failed", "Message": error}
+    if follow.get("DueAt") and not error and follow["Waiting"].endswith(follow["Window"]):
+        return awaiting_window(follow["DueAt"])
     return {"State": "deploying", "Message": error or follow["Waiting"]}

@@ -115,7 +115,28 @@ async def inspect(call: Call) -> Answer:
 
 
 async def put(call: Call) -> Answer:
-    fields, before = Fields(await call.request.body.json()), _stored(call)
+    row = checked(call, await call.request.body.json())
+    warnings = warnings_of(call, row)
+    await store(call, row)
+    return json_response({"Warnings": warnings})
+
+
+def warnings_of(call: Call, row: BackupSchedule) -> list[str]:
+    before = _stored(call)
+    is_left = before and row.repository_id != before.repository_id and before.last
+    return [left_behind(before.repository)] if before and is_left else []
+
+
+def left_behind(repository: str) -> str:
+    return (
+        f"earlier backups stay in {backups.without_passwords(repository)}, and the swarm no longer "
+        "keeps what opens them; keep that repository's password"
+    )
+
+
+def checked(call: Call, document: Any) -> BackupSchedule:
+    """Raises ApiError, ControlError and SpecError."""
+    fields, before = Fields(document), _stored(call)
     keep = fields.within("Keep")
     row = BackupSchedule(
         id=backups.SCHEDULE_ID,
@@ -148,10 +169,17 @@ async def put(call: Call) -> Answer:
         row = replace(row, shares_with_hub=before.shares_with_hub)  # what the hub has still holds
     if before and before.is_paused and before.repository_id == row.repository_id:
         row = replace(row, paused_request=row.request)
+    return row
+
+
+async def store(call: Call, row: BackupSchedule | None) -> None:
+    """None removes the schedule."""
+    if row is None:
+        await remove(call)
+        return
     await call.control.put(row)
-    if former:
+    if former := _stored(call, backups.FORMER_ID):
         await call.control.delete(Delete(table=Table.BACKUP_SCHEDULE, ids=(former.id,)))
-    return Response(200)
 
 
 async def remove(call: Call) -> Answer:

@@ -68,13 +68,19 @@ async def inspect(call: Call) -> Answer:
 
 async def add(call: Call) -> None:
     fields = Fields(await call.request.body.json())
-    row = FloatingIp(id=str(parse_floating_ip(fields.text("Address"))))
+    address = fields.text("Address")
     fields.done()
+    await call.control.put(await checked(call, address))
+
+
+async def checked(call: Call, address: str) -> FloatingIp:
+    """Raises ApiError, ControlError and SpecError."""
+    row = FloatingIp(id=str(parse_floating_ip(address)))
     # What the managers' own records forbid is refused before any node is asked.
     levels.require(call.view.state, SINCE[Table.FLOATING_IP], "floating IPs")
     floatingips.admit(call.view.state, row)
     await _check_lan(call, row.id)
-    await call.control.put(row)
+    return row
 
 
 async def remove(call: Call) -> None:

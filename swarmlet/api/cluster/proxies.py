@@ -76,7 +76,12 @@ def _name_in(call: Call) -> str:
 
 
 async def enable(call: Call) -> None:
-    proxy = read_proxy(_name_in(call), await call.request.body.json())
+    await call.control.put(checked(call, _name_in(call), await call.request.body.json()))
+
+
+def checked(call: Call, name: str, document: Any) -> Proxy:
+    """Raises ApiError, ControlError and SpecError."""
+    proxy = read_proxy(name, document)
     levels.require(call.view.state, LEVEL, "the built-in ingress, gateway and dashboard")
     if proxy.issuers.domains:
         levels.require(call.view.state, levels.RELEASE_1_1, "domains for the swarm's CA")
@@ -91,7 +96,7 @@ async def enable(call: Call) -> None:
             )
         except ssl.SSLError, ValueError, TypeError:
             raise SpecError("--acme-ca", "has no certificate in PEM") from None
-    await call.control.put(proxy)
+    return proxy
 
 
 def _check_certificate(call: Call, proxy: Proxy) -> None:

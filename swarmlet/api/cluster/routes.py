@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from swarmlet.api.cluster import (
     attachments,
+    backuprepository,
     backuprequests,
     backupschedule,
     containerlookup,
@@ -61,5 +62,6 @@ ROUTES: tuple[Route, ...] = (
     *history.ROUTES,
     *stacks.ROUTES,
     *deployments.ROUTES,
+    *backuprepository.ROUTES,
     *prefetch.ROUTES,
 )

@@ -36,7 +36,7 @@ from swarmlet.docker.times import nanoseconds, timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, json_response
-from swarmlet.manager import levels, stacks
+from swarmlet.manager import levels, sitesettings, stacks
 from swarmlet.manager.deployments import Deployment
 from swarmlet.manager.errors import BadRequest, ControlError, NotFound
 from swarmlet.manager.kinds import Delete
@@ -67,6 +67,7 @@ from swarmlet.model.stacks import (
     TIMEOUT_SECONDS,
     check_grants,
     check_source,
+    next_opening,
     parse_window,
     parse_zone,
 )
@@ -181,14 +182,16 @@ def _write_follow(call: Call, row: FollowedStack) -> dict[str, Any]:
     rows = [one for one in stacks.by_stack(state).get(row.id, ()) if one.is_followed]
     last = write_revision(call, rows[-1]) if rows else {"Source": ""}
     is_current = last["Source"] in (row.applied or None, *row.rejected[-1:])
+    window, zone = sitesettings.window_of(state, row)
     return {
         "Source": row.source,
         "Settings": dict(row.settings),
         "Credentials": sorted(row.credentials),
         "Every": nanoseconds(row.every),
         "Timeout": nanoseconds(row.timeout),
-        "Window": row.window,
-        "TimeZone": row.time_zone,
+        "Window": window,
+        "TimeZone": zone,
+        "DueAt": next_opening(window, zone, call.view.now),
         "CorrectDrift": row.corrects_drift,
         "BackupFirst": row.backup_first,
         "Grants": list(row.grants),

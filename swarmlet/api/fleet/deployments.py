@@ -3,9 +3,12 @@
 GET                     the rollouts
 GET, DELETE .../{name}  one of them, with its sites; forget the stack, which the sites keep running
 POST .../{name}         {"Project", "Images", "Selector", "Waves", "Soak", "Timeout", "Bandwidth",
-                        "BackupFirst"} begins a rollout;
+                        "BackupFirst", "First", "Now"} begins a rollout;
                         .../{name}/plan only tells its digests and waves
 POST .../{name}/pause, resume ({"Skip"}), rollback (?revision= is the one to withdraw)
+
+The rollout of the sites' settings has the name swarmlet-settings, and its project is a site file.
+GET /swarmlet/fleet/sites/{name}/orders tells how far one site is with each rollout.
 
 For the hub's process: POST .../{name}/advance, and GET /swarmlet/fleet/orders.
 """
@@ -20,8 +23,15 @@ from typing import Any
 from swarmlet.api.cluster.stacks import NAME
 from swarmlet.api.fleet import processclient
 from swarmlet.api.fleet.images import pinned
-from swarmlet.api.fleet.progress import orders_of, site_progress, with_failures, write_outcome
-from swarmlet.api.fleet.records import the_hub
+from swarmlet.api.fleet.progress import (
+    TOO_OLD,
+    orders_of,
+    site_orders,
+    site_progress,
+    with_failures,
+    write_outcome,
+)
+from swarmlet.api.fleet.records import the_hub, the_site
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import VIEWER, Right
@@ -34,7 +44,7 @@ from swarmlet.manager import levels, rollouts
 from swarmlet.manager.rollouts import COMPLETE, HALTED, PAUSED, ROLLED_BACK, ROLLING, Standing
 from swarmlet.manager.view import View
 from swarmlet.model import FleetRevision, Rollout, Table
-from swarmlet.model.fleet import PROJECT_CHARACTERS_MAX, STACKS_MAX, UPGRADE, check_labels
+from swarmlet.model.fleet import PROJECT_CHARACTERS_MAX, SETTINGS, STACKS_MAX, UPGRADE, check_labels
 from swarmlet.model.stacks import TIMEOUT_SECONDS
 
 _PATH = "/swarmlet/fleet/stacks"
@@ -97,7 +107,9 @@ async def _read(call: Call) -> tuple[FleetRevision, Rollout]:
         )
     if name == UPGRADE:
         raise ApiError(400, f"the name {name} is that of `swarmlet fleet upgrade`; choose another")
-    revision, rollout = read_rollout(fields, name)
+    revision, rollout = read_rollout(call, fields, name)
+    if name == SETTINGS:
+        levels.require(call.view.state, levels.RELEASE_1_1, "settings for sites")
     images, project = fields.texts("Images"), fields.text("Project")
     timeout = fields.seconds("Timeout") or TIMEOUT_SECONDS
     revision = replace(revision, backup_first=fields.flag("BackupFirst"))
@@ -114,7 +126,7 @@ async def _read(call: Call) -> tuple[FleetRevision, Rollout]:
     return replace(revision, project=project, images=digests, timeout=timeout), rollout
 
 
-def read_rollout(fields: Fields, name: str) -> tuple[FleetRevision, Rollout]:
+def read_rollout(call: Call, fields: Fields, name: str) -> tuple[FleetRevision, Rollout]:
     """Read what the rollouts of a stack and of an upgrade have in common. Raises SpecError."""
     selector = check_labels(fields.text_map("Selector"), is_selector=True)
     waves = rollouts.parse_waves(fields.text("Waves") or "1,25%,100%")
@@ -124,14 +136,32 @@ def read_rollout(fields: Fields, name: str) -> tuple[FleetRevision, Rollout]:
     if 0 < bandwidth < BANDWIDTH_MIN:
         raise SpecError("Bandwidth", f"must be at least {BANDWIDTH_MIN} bytes a second")
     revision = FleetRevision(id="", stack=name, selector=selector, bandwidth=bandwidth)
-    return revision, Rollout(id=name, waves=waves, soak=soak)
+    first: tuple[str, ...] = ()
+    if chosen := check_labels(fields.text_map("First"), is_selector=True):
+        sites = call.view.state.rows(Table.FLEET_SITE).values()
+        first = tuple(
+            one.id
+            for one in sites
+            if rollouts.selects(selector, one) and rollouts.selects(chosen, one)
+        )
+        if not first:
+            raise SpecError("First", "none of the selected sites has those labels")
+        waves = (str(len(first)), *(waves[1:] or waves))
+    earlier = call.view.state.find(Table.ROLLOUT, name)
+    failed = tuple(earlier.failures) if earlier else ()
+    rollout = Rollout(id=name, waves=waves, soak=soak, first=first, preferred=failed)
+    return replace(revision, is_urgent=fields.flag("Now")), rollout
 
 
 async def _deploy(call: Call) -> None:
     revision, rollout = await _read(call)
 
     def step(view: View, draft: Draft) -> str:
-        if len(view.state.rows(Table.ROLLOUT).keys() - {UPGRADE, rollout.id}) >= STACKS_MAX:
+        if (
+            len(view.state.rows(Table.ROLLOUT).keys() - {UPGRADE, SETTINGS, rollout.id})
+            >= STACKS_MAX
+            and rollout.id != SETTINGS
+        ):
             raise ApiError(409, f"a fleet has at most {STACKS_MAX} stacks")
         return begin(view, draft, revision, rollout)
 
@@ -163,11 +193,13 @@ async def write_plan(call: Call, revision: FleetRevision, rollout: Rollout) -> d
     sites = site_progress(call.view.state, [revision], rollout, found)
     offline = [row["Name"] for _, row in sites if row["State"] == "offline"]
     ahead = [row["Name"] for _, row in sites if row["State"] == "ahead"]
-    passed_over = {*offline, *ahead}
+    passed_over = {*offline, *ahead, *(row["Name"] for _, row in sites if row["State"] == TOO_OLD)}
     ready = [row["Name"] for _, row in sites if row["Name"] not in passed_over]
+    ready.sort(key=lambda name: name not in rollout.first)
     waves, taken = [], 0
     for wave in rollout.waves:
         size = max(taken, rollouts.wave_size(wave, len(sites)))
+        size = len({*ready} & {*rollout.first}) if rollout.first and not waves else size
         waves.append(ready[taken:size])
         taken = size
     return {"Images": dict(revision.images), "Waves": waves, "Offline": offline, "Ahead": ahead}
@@ -270,16 +302,32 @@ async def orders(call: Call) -> Answer:
     return json_response({"Sites": sites, "Revisions": contents, "Stacks": stacks})
 
 
+async def orders_of_site(call: Call) -> Answer:
+    site, found = the_site(call), await processclient.state(call.node)
+    link = found.get("Sites", {}).get(site.id, {})
+    return json_response(site_orders(call.view.state, site, link))
+
+
 def _write_order(one: FleetRevision, rollout: Rollout) -> dict[str, Any]:
+    is_earlier = one.number < rollout.number
     if one.stack == UPGRADE:
-        return {"Request": json.loads(one.upgrade_request or "null"), "Complete": one.is_complete}
+        request = {
+            "Request": json.loads(one.upgrade_request or "null"),
+            "Complete": one.is_complete,
+        }
+        return request | {"Waits": not one.is_urgent}
     order = {"Project": one.project, "Images": dict(one.images), "Timeout": one.timeout}
-    return order | {"BackupFirst": one.backup_first, "Earlier": one.number < rollout.number}
+    return order | {
+        "BackupFirst": one.backup_first,
+        "Earlier": is_earlier,
+        "Waits": not one.is_urgent,
+    }
 
 
 _STACK = f"{_PATH}/{{name}}"
 ROUTES = (
     Route("GET", "/swarmlet/fleet/orders", orders, Right.MANAGE),
+    Route("GET", "/swarmlet/fleet/sites/{name}/orders", orders_of_site, Right.MANAGE, VIEWER),
     Route("GET", _PATH, list_all, Right.MANAGE, VIEWER),
     Route("GET", _STACK, inspect, Right.MANAGE, VIEWER),
     Route("POST", _STACK, Once(_deploy, 201, lambda made: {"Revision": int(made)}), Right.MANAGE),

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from swarmlet.cluster.state import ClusterState
+from swarmlet.docker.times import timestamp
 from swarmlet.manager.rollouts import (
     COMPLETE,
     ROLLED_BACK,
@@ -17,12 +18,13 @@ from swarmlet.manager.rollouts import (
     selects,
 )
 from swarmlet.model import FleetRevision, FleetSite, Rollout, Table
-from swarmlet.model.fleet import UPGRADE, order_id, rollouts_in
+from swarmlet.model.fleet import SETTINGS, UPGRADE, order_id, rollouts_in
 from swarmlet.model.versions import is_older
 
 #: Sites dial again within 30 seconds.
 RECONNECT_SECONDS = 45.0
-NO_EARLIER = "no earlier revision"
+NO_EARLIER, TOO_OLD, SCHEDULED = "no earlier revision", "too old", "scheduled"
+_BUSY = Standing.BUSY, Standing.RECONNECTING, Standing.FAILED
 #: Names and causes in one message. More would push the first cause out of an alert.
 SHOWN = 3
 #: Sites of which a halted rollout keeps the cause, and of which also what their tasks have left.
@@ -43,20 +45,44 @@ def orders_of(state: ClusterState) -> Iterator[tuple[FleetSite, FleetRevision, s
                 yield site, found[0], _id_of(site, *found)
 
 
+def site_orders(state: ClusterState, site: FleetSite, link: Mapping[str, Any]) -> dict[str, Any]:
+    """How far *site* is with each of its orders, by the name of the rollout."""
+    reported, found = rollouts_in(link.get("Report") or {}), {}
+    for name, revisions in by_stack(state).items():
+        order = order_for(revisions, state.rows(Table.ROLLOUT)[name], site)
+        if order is None or not order[1] or (link.get("Report") or {}).get("ViewOnly"):
+            continue
+        one, row = reported.get(name, {}), {"State": "deploying", "Message": "", "DueAt": None}
+        if not link.get("Connected"):
+            row["State"] = "offline"
+        elif name == SETTINGS and not (link["Report"] or {}).get("TakesSettings", True):
+            row["State"] = TOO_OLD
+        elif one.get("Serial", 0) > order[1]:
+            row["State"] = "ahead"
+        elif one.get("ID") == _id_of(site, *order):
+            row |= {"State": SCHEDULED if one["DueAt"] else one["State"], "Message": one["Message"]}
+            row["DueAt"] = timestamp(one["DueAt"]) if one["DueAt"] else None
+        found[name] = row | {"Revision": order[0].number}
+    return found
+
+
 def site_progress(
     state: ClusterState,
     revisions: Sequence[FleetRevision],
     rollout: Rollout,
     process: Mapping[str, Any],
 ) -> list[tuple[Standing, dict[str, Any]]]:
-    """Of the sites that the rollout selects. Those that are well come first."""
+    """Of the sites that the rollout selects. First come those at which the revision before has
+    failed, and then those that are well.
+    """
     found = []
     for name, site in state.rows(Table.FLEET_SITE).items():
         link = process.get("Sites", {}).get(name, {})
         report = link.get("Report") or {}
         if selects(revisions[-1].selector, site) and not report.get("ViewOnly"):
             standing, row = _progress(site, revisions, rollout, link, process.get("Uptime", 0.0))
-            found.append(((report.get("Verdict") != "well", name), standing, row))
+            rank = name not in rollout.preferred, report.get("Verdict") != "well", name
+            found.append((rank, standing, row))
     return [(standing, row) for _, standing, row in sorted(found, key=lambda one: one[0])]
 
 
@@ -75,6 +101,8 @@ def _progress(
         standing, state = Standing.RECONNECTING if is_short else Standing.OFFLINE, "offline"
     elif release and is_older(release, report["Version"]):
         standing, state = Standing.OFFLINE, "ahead"  # it is passed over, and proves nothing
+    elif rollout.id == SETTINGS and not report.get("TakesSettings"):
+        standing, state, message = Standing.OFFLINE, TOO_OLD, "upgrade it to give it settings"
     elif order is None or not order[1]:  # nothing was ever ordered there
         if revisions[-1].withdrawn and stack.get("Revision") == rollout.number:
             state, message = NO_EARLIER, f"it still runs revision {rollout.number}"
@@ -85,7 +113,7 @@ def _progress(
     elif stack["State"] in ("failed", "unhealthy"):
         standing, state, message = Standing.FAILED, stack["State"], stack["Message"]
     elif stack["State"] == "deploying":
-        state, message = "deploying", stack["Message"]
+        state, message = SCHEDULED if stack["DueAt"] else "deploying", stack["Message"]
     elif order[0].number != rollout.number:
         state = "deployed" if revisions[-1].withdrawn else "waiting"
     elif link["HealthySeconds"].get(rollout.id, 0.0) >= rollout.soak:
@@ -98,6 +126,7 @@ def _progress(
         message, _, evidence = rollout.failures.get(site.id, "").partition("\n")
     row = {"Name": site.id, "State": state, "Revision": stack.get("Revision"), "Message": message}
     warnings = stack.get("Warnings", ()) if state in ("soaking", "deployed") else ()
+    row["DueAt"] = timestamp(stack["DueAt"]) if state == SCHEDULED else None
     row |= {"Evidence": evidence, "Warnings": list(warnings)}
     return standing, row | {"Version": report.get("Version", "")}
 
@@ -108,13 +137,19 @@ def write_outcome(
     """Its `Phase`, `Message` and `Outcome`, which is "" while some site is still to be waited for.
 
     It has succeeded only if each site that it has reached runs the wanted revision, and is healthy.
+    It is scheduled if it only waits for the maintenance windows of some sites.
     """
     phase, goes_back = str(rollout.phase), rollout.phase is ROLLED_BACK
     if rollout.phase not in (COMPLETE, ROLLED_BACK):
-        outcome = "" if rollout.phase is ROLLING else "failed"
+        busy = {
+            row["State"]
+            for standing, row in sites
+            if standing in _BUSY and row["Name"] in rollout.admitted
+        }
+        outcome = "failed" if rollout.phase is not ROLLING else SCHEDULED * (busy == {SCHEDULED})
         return {"Phase": phase, "Message": rollout.message, "Outcome": outcome}
     rows = [row for _, row in sites]
-    wrong = ("failed", "unhealthy", NO_EARLIER, *["ahead"] * (rollout.id != UPGRADE))
+    wrong = ("failed", "unhealthy", NO_EARLIER, TOO_OLD, *["ahead"] * (rollout.id != UPGRADE))
     failed = [row for row in rows if row["State"] in wrong]
     is_busy = any(row["State"] == "deploying" for row in rows)
     is_busy |= goes_back and any(standing is Standing.RECONNECTING for standing, _ in sites)
@@ -122,7 +157,8 @@ def write_outcome(
         phase = "rolling back"
     elif goes_back and any(row["State"] != "unhealthy" for row in failed):
         phase = "rollback failed"
-    outcome = "" if is_busy else "failed" if failed else "succeeded"
+    end = SCHEDULED if any(row["State"] == SCHEDULED for row in rows) else "succeeded"
+    outcome = "" if is_busy else "failed" if failed else end
     return {"Phase": phase, "Message": by_cause(failed), "Outcome": outcome}
 
 

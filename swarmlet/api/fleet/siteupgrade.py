@@ -28,13 +28,13 @@ from swarmlet.cluster.state import Draft
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, json_response
 from swarmlet.images.reference import Digest
-from swarmlet.manager import siteupgrades, upgrades
+from swarmlet.manager import sitesettings, siteupgrades, upgrades
 from swarmlet.manager.errors import BadRequest, Conflicting
 from swarmlet.manager.siteupgrades import Order, Progress, Site, SiteNode, Start
 from swarmlet.manager.upgrades import UPGRADE_ID
 from swarmlet.manager.view import View
 from swarmlet.model import Package, Table, Upgrade
-from swarmlet.model.fleet import parse_order_id
+from swarmlet.model.fleet import awaiting_window, parse_order_id
 
 _PATH = "/swarmlet/fleet/upgrade"
 KNOWN_PROBLEMS_MAX = 1000
@@ -66,7 +66,11 @@ async def take_step(call: Call) -> Answer:
         asked = replace(
             asked, order=order.id, awaits_fleet=not order.is_complete, known_problems=known
         )
-        step, missing = await _start(call, asked, levels)
+        due = sitesettings.due_at(call.view.state, call.view.now) if fields.flag("Waits") else 0.0
+        begun, missing = await _start(call, asked, levels, is_due=not due)
+        if begun is None:
+            return json_response({"ID": order.id, "Missing": [], **awaiting_window(due)})
+        step = begun
     return json_response(_write(step, missing))
 
 
@@ -79,8 +83,10 @@ def _write(progress: Progress, missing: list[Package]) -> dict[str, Any]:
     }
 
 
-async def _start(call: Call, asked: Upgrade, levels: range) -> tuple[Progress, list[Package]]:
-    """Also return the packages that must be fetched first."""
+async def _start(
+    call: Call, asked: Upgrade, levels: range, *, is_due: bool
+) -> tuple[Progress | None, list[Package]]:
+    """Also return the packages that must be fetched first. None: it is ready, but not due."""
     hosts = await survey(call.node, call.view)
     for host in hosts:
         if host.report is not None and not host.report.current:
@@ -93,6 +99,8 @@ async def _start(call: Call, asked: Upgrade, levels: range) -> tuple[Progress, l
         started(call.view, asked, hosts, levels)  # it refuses before a long transfer
         if missing := [one for one in needed if not any(host.has(one) for host in hosts)]:
             return Progress(asked.order, "deploying", "it fetches the package"), missing
+        if not is_due:
+            return None, []
         await call.control.change(
             lambda view, draft: draft.put(started(view, asked, hosts, levels))
         )

@@ -51,7 +51,7 @@ async def receive_package(call: Call) -> Answer:
 async def _read(call: Call) -> tuple[FleetRevision, Rollout, Upgrade]:
     the_hub(call)
     fields = Fields(await call.request.body.json())
-    revision, rollout = deployments.read_rollout(fields, UPGRADE)
+    revision, rollout = deployments.read_rollout(call, fields, UPGRADE)
     request = {name: fields.take(name) for name in ("Packages", "Timeout", "Monitor")}
     fields.done()
     upgrade, _ = read_request(Fields(request))

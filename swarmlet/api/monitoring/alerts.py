@@ -90,7 +90,12 @@ async def inspect(call: Call) -> Answer:
 
 
 async def add(call: Call) -> None:
-    fields = Fields(await call.request.body.json())
+    await call.control.put(await checked(call, await call.request.body.json()))
+
+
+async def checked(call: Call, document: Any) -> Alert:
+    """Raises ApiError, ControlError and SpecError."""
+    fields = Fields(document)
     name, url = fields.text("Name"), fields.take("URL")
     after, heartbeat = fields.seconds("After", AFTER_DEFAULT), fields.seconds("Heartbeat")
     severity = SEVERITIES.get(fields.text("Severity") or "warning")
@@ -108,9 +113,7 @@ async def add(call: Call) -> None:
     levels.require(call.view.state, SINCE[Table.ALERT], "alerts")
     if scheme_of(url) not in WEBHOOKS and (error := await deliver(url, None)):
         raise ApiError(400, error)
-    await call.control.put(
-        Alert(id=name, url=url, after=after, heartbeat=heartbeat, severity=int(severity))
-    )
+    return Alert(id=name, url=url, after=after, heartbeat=heartbeat, severity=int(severity))
 
 
 async def remove(call: Call) -> None:

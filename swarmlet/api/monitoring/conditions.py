@@ -24,6 +24,7 @@ from swarmlet.manager.view import View
 from swarmlet.model import BackupSchedule, Node, NodeId, Proxy, Role, Table, UpgradePhase, backups
 from swarmlet.model.proxies import DASHBOARD, FUNCTIONS, INGRESS
 lazy from swarmlet.api.fleet.conditions import fleet_conditions
+lazy from swarmlet.api.monitoring.settings import drift_conditions
 
 NOTE, WARNING, CRITICAL = Severity
 #: Seconds before its end from which a certificate that nothing will renew is reported.
@@ -39,7 +40,8 @@ KINDS = """
     node-encryption node-error node-ingress node-memory node-shutdown node-tasks node-version
     port-taken proxy-down quorum-at-risk rehearsal restore-unfinished rollout-halted route-errors
     route-shared route-unserved service-crash-loop service-one-node service-replicas service-unbound
-    service-update service-waiting site-duplicate site-silent site-unwell stack-deploying
+    service-update service-waiting settings-drift
+    site-duplicate site-silent site-unwell stack-deploying
     stack-drift stack-follow stack-followed stack-unfinished upgrade upgrade-halted volume-damaged
     volume-degraded volume-displaced volume-full volume-growth volume-leftover volume-replaced
     volume-split volume-unavailable
@@ -82,6 +84,8 @@ def assess(site: Site) -> list[Condition]:
         found += ingress_conditions(site, view, found)
         found += () if site.is_masked else _backups(site, view)
         found += restore_conditions(view)
+        if view.state.rows(Table.SITE_SETTINGS) and not site.is_masked:
+            found += drift_conditions(view.state)
         found += _networks(view)
         found += _upgrade(view)
         found += fleet_conditions(view, site.fleet) if site.fleet else ()
