@@ -112,7 +112,7 @@ async def test_a_hub_and_its_sites() -> None:
         before = await log_index()
         await north.stop_daemon()
         await wait_for(h2, shop="critical", ship="well")
-        assert "site shop is critical" in await hub("swarmlet status; test $? = 2")
+        assert "site shop: the daemon of the manager" in await hub("swarmlet status; test $? = 2")
         assert b'fleet_sites{verdict="critical"} 1' in (await h1.api("GET", "/metrics")).body
         await start(north)
         await wait_for(h2, shop="well", ship="well")
