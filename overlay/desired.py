@@ -232,13 +232,13 @@ class _Builder:
             basis: object = None if network.vni else (here, self._underlay_mtu_bytes)
             yield ("network", network.id), basis, partial(self._network, network)
         gateways = topology.gateway, topology.gateway_ipv6
-        surroundings = gateways, topology.ingress, topology.underlay, self._underlay_mtu_bytes
-        surroundings = self._same("surroundings", surroundings)
+        common = gateways, topology.ingress, topology.underlay, self._underlay_mtu_bytes
+        common = self._same("common", common)
         for sandbox in topology.sandboxes:
             networks = tuple(attachment.network for attachment in sandbox.attachments)
             definitions = tuple(self._networks[network] for network in networks)
             answers_lan = lans.has_host_ports(topology, sandbox, self._networks)
-            basis = surroundings, sandbox, definitions, answers_lan
+            basis = common, sandbox, definitions, answers_lan
             yield (LINKS, sandbox.id), basis, partial(self._sandbox, sandbox)
             circles = self._virtual.circles_of(sandbox)
             chains, chains_6 = self._chains_on(networks, circles), None

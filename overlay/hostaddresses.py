@@ -54,7 +54,7 @@ class HostPrefix:
         return f"{self.subnet} ({self.interface})" if self.interface else str(self.subnet)
 
 
-def read_surroundings(naming: Naming) -> frozenset[HostPrefix]:
+def read_host_prefixes(naming: Naming) -> frozenset[HostPrefix]:
     """Look at the network namespace of the calling thread. Raises OSError."""
     with NetlinkSocket() as sock:
         return frozenset(found for found in _read(sock, naming) if _is_place(found.subnet))

@@ -120,7 +120,7 @@ class Agent:
             observations=self._observations,
             images=HeldImages(images).current,
             files=self._receiver.held_files,
-            host=lambda: replace(self.network.surroundings.view, is_ahead=self.keeps_newer),
+            host=lambda: replace(self.network.observer.view, is_ahead=self.keeps_newer),
             replicas=lambda: self._replicas.told,
             storage=storage,
             applied=lambda: limit_applied(self.network.applied),
@@ -215,9 +215,9 @@ class Agent:
         """Let the leader know at once what came or went: other nodes fetch from here by that."""
         changed = self._image_store.changed
         while True:
-            rung = changed.rung
+            since = changed.rung
             self.link.poke()
-            await changed.wait_beyond(rung)
+            await changed.wait_beyond(since)
 
     async def assign(self, piece: Assign) -> int | None:
         """Take a piece of an assignment; return its index once it is whole."""

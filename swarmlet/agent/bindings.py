@@ -70,7 +70,7 @@ class Replicas:
         self._kept = {kept.replica.key: kept for kept in found.kept}  # the latest last
         self._running: dict[TaskId, _Trial | None] = {}
         self._data: dict[TaskId, Set[str]] = {}
-        self._bell = Notifier()
+        self._notifier = Notifier()
 
     @property
     def told(self) -> tuple[Replica, ...]:
@@ -143,13 +143,13 @@ class Replicas:
         self._kept[kept.replica.key] = kept
         if len(self._kept) > REPLICAS_MAX:
             del self._kept[next(iter(self._kept))]
-        self._bell.ring()
+        self._notifier.ring()
         self._changed()
 
     async def run(self) -> None:
         """Keep the stored list up to date, until cancelled."""
         while True:
-            rung = self._bell.rung
+            since = self._notifier.rung
             self._end_trials()
             for kept in list(self._kept.values()):
                 self._keep(kept)  # a volume may have got its first file
@@ -158,7 +158,7 @@ class Replicas:
             await self._store()
             await trio.sleep(PAUSE)
             with trio.move_on_after(LOOK):
-                await self._bell.wait_beyond(rung)
+                await self._notifier.wait_beyond(since)
 
     def _end_trials(self) -> None:
         for id_, trial in list(self._running.items()):

@@ -108,9 +108,9 @@ class FileRetention:
     async def run(self) -> None:
         """Give files up as the disk fills."""
         while True:
-            rung = self._added.rung
+            since = self._added.rung
             if not self._kept():
-                await self._added.wait_beyond(rung)
+                await self._added.wait_beyond(since)
             await self._trim()
             await trio.sleep(LOOK_EVERY)
 

@@ -296,9 +296,9 @@ class Link:
         """Keep a session up, until cancelled or after a farewell for good."""
         backoff = BACKOFF_MIN
         while not self._has_parted:
-            rung, began = self._dial_now.rung, math.inf
+            since, began = self._dial_now.rung, math.inf
             try:
-                await self._find(rung, backoff)
+                await self._find(since, backoff)
                 while (found := self._found) is not None:
                     began, self._found = trio.current_time(), None
                     await self._hold(*found)
@@ -313,14 +313,14 @@ class Link:
                 backoff = BACKOFF_MIN
                 continue
             with trio.move_on_after(self._rng.uniform(0.2, 1.0) * backoff):
-                await self._dial_now.wait_beyond(rung)
+                await self._dial_now.wait_beyond(since)
             backoff = min(backoff * BACKOFF_FACTOR, BACKOFF_MAX)
 
-    async def _find(self, rung: int, backoff: float) -> None:
+    async def _find(self, since: int, backoff: float) -> None:
         """Ask every manager, one a little after the other, until one opens a session: *_found*.
 
         So a manager that is gone without a word costs a moment and not its whole timeout: meanwhile
-        those that know no leader yet are asked again. *rung*: of _dial_now, when the list was made.
+        those that know no leader yet are asked again. *since*: of _dial_now, when the list was made.
         """
         # By address: of managers that were named at the join only that is known.
         managers = {(m.address, m.port): m for m in self._managers()}
@@ -340,7 +340,7 @@ class Link:
         async with trio.open_nursery() as nursery:
 
             async def ask(where: tuple[str, int]) -> None:
-                opened = await self._ask(managers[where], asked, rung)
+                opened = await self._ask(managers[where], asked, since)
                 silent.remove(where)
                 if not silent:
                     all_heard.set()
@@ -350,7 +350,7 @@ class Link:
                         await all_heard.wait()
                         return
                     pause = min(pause * BACKOFF_FACTOR, BACKOFF_MAX)
-                    opened = await self._ask(managers[where], asked, rung)
+                    opened = await self._ask(managers[where], asked, since)
                 if opened is None:
                     return
                 if self._found is not None:
@@ -364,7 +364,7 @@ class Link:
                 await trio.sleep(STAGGER)
 
     async def _ask(
-        self, manager: ManagerView, asked: set[tuple[str, int]], rung: int
+        self, manager: ManagerView, asked: set[tuple[str, int]], since: int
     ) -> Opened | None:
         """Open a session with *manager*, or with the one that it redirects to.
 
@@ -376,7 +376,7 @@ class Link:
                 break
             asked.add((target.address, target.port))
             where = f"manager {target.address}:{target.port}"
-            stream = await self._dial(target, rung)
+            stream = await self._dial(target, since)
             self._refusals.pop(where, None)
             if stream is None:
                 return None
@@ -402,7 +402,7 @@ class Link:
                     await stream.aclose()
         return None
 
-    async def _dial(self, target: ManagerView, rung: int) -> FrameStream | None:
+    async def _dial(self, target: ManagerView, since: int) -> FrameStream | None:
         """Connect, unless a manager has moved or returned meanwhile: it may be this one."""
         streams: list[FrameStream] = []
 
@@ -413,7 +413,7 @@ class Link:
                 self._complain(f"manager {target.address}:{target.port}: {exc}")
 
         try:
-            await wait_any([connect, partial(self._dial_now.wait_beyond, rung)])
+            await wait_any([connect, partial(self._dial_now.wait_beyond, since)])
         except BaseException:
             for stream in streams:
                 await stream.aclose()
@@ -527,10 +527,10 @@ class Link:
                 # A leader's host that has booted ends our old session only when it hears from it.
                 await self._dial_now.wait()
             await stream.send(Heartbeat(time.time()))
-            self._news.ring()  # for changes that ring no bell, such as the host's facts
+            self._news.ring()  # for changes that notify nobody, such as the host's facts
 
-    async def _end_when_moved(self, rung: int) -> None:
-        await self._moved.wait_beyond(rung)
+    async def _end_when_moved(self, since: int) -> None:
+        await self._moved.wait_beyond(since)
         raise OSError("this host has another address now")
 
     async def _end_when_replaced(self) -> None:
@@ -555,7 +555,7 @@ class Link:
     ) -> None:
         due, replicas_told, storage_told = 0.0, None, None
         while True:
-            rung = self._news.rung
+            since = self._news.rung
             pending, self._pending = self._pending, {}
             reports = [Report(task, bounded(seen)) for task, seen in pending.items()]
             facts = self._facts()
@@ -589,7 +589,7 @@ class Link:
                 is_brief = welcome.takes_some_images
                 await stream.send(news_of(told, images) if is_brief else Images(images))
             self._images_told = images
-            await self._news.wait_beyond(rung)
+            await self._news.wait_beyond(since)
             earliest = trio.current_time() - REPORT_BURST * REPORT_INTERVAL
             due = max(due, earliest) + REPORT_INTERVAL
             await trio.sleep_until(due)

@@ -39,7 +39,7 @@ class LocalTask:
     task: TaskAssignment | None
     progress: Progress = field(default_factory=Progress)
     reached: TaskState = TaskState.ACCEPTED
-    bell: Notifier = field(default_factory=Notifier)
+    notifier: Notifier = field(default_factory=Notifier)
     interrupt: trio.CancelScope | None = None
     image: UnpackedImage | None = None
     refused: Limits | None = None  # limits that the kernel would not change to
@@ -142,9 +142,9 @@ class LocalTask:
             return True
         return replace(self.task, service_labels=task.service_labels) != task
 
-    async def wait_news(self, rung: int) -> None:
-        """Return when the bell is beyond *rung*. A change of a service wakes all its tasks."""
-        await self.bell.wait_beyond(rung)
+    async def wait_news(self, since: int) -> None:
+        """Return when the notifier is beyond *since*. A change of a service wakes all its tasks."""
+        await self.notifier.wait_beyond(since)
         await wait_in_crowd()
 
     def exit_of(self, state: ContainerState | None) -> Exit:

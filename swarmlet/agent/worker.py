@@ -425,16 +425,16 @@ class TaskWatcher:
     reach: Callable[[LocalTask, TaskState, str], None]
     counting: trio.Lock = field(default_factory=trio.Lock)
 
-    async def run(self, entry: LocalTask, task: TaskAssignment, rung: int) -> None:
-        """Return when the task has ended or has a fault, or its bell is beyond *rung*."""
+    async def run(self, entry: LocalTask, task: TaskAssignment, since: int) -> None:
+        """Return when the task has ended or has a fault, or its notifier is beyond *since*."""
 
         async def find_fault() -> str:
             said = await self._keep_checking(entry, task) or "its check failed"
             if entry.task is None or entry.task.desired > Desired.RUNNING:
-                await trio.sleep_forever()  # its bell has rung, and it is stopped without blame
+                await trio.sleep_forever()  # it was notified, and it is stopped without blame
             return f"unhealthy container ({said})"
 
-        news = partial(entry.wait_news, rung)
+        news = partial(entry.wait_news, since)
         if not task.template.sidecars:  # in one nursery: each costs memory for every task
             await self._watch(entry, find_fault, news)
             return
@@ -632,7 +632,7 @@ class Worker:
             if entry.interrupt is not None and (task is None or task.desired > Desired.RUNNING):
                 entry.interrupt.cancel()
             if is_news:
-                entry.bell.ring()
+                entry.notifier.ring()
 
     async def stop_all(self) -> None:
         """End every task of this node, which leaves the cluster, in the time that each may take."""
@@ -652,7 +652,7 @@ class Worker:
         for entry in self._entries.values():
             if entry.interrupt is not None:
                 entry.interrupt.cancel()
-            entry.bell.ring()
+            entry.notifier.ring()
         while self._nursery and any(id_ not in self._halted for id_ in self._entries):
             await self._cleared.wait()
 
@@ -683,7 +683,7 @@ class Worker:
             self._tell(entry)
         if entry.progress.phase is Phase.EXITED and entry.sidecars:
             await self._sidecars.end(entry)
-        rung, task = entry.bell.rung, entry.task
+        since, task = entry.notifier.rung, entry.task
         if task is None:
             await self._clear(entry)
             return
@@ -704,16 +704,16 @@ class Worker:
                 await self._stopping.halt(entry, task, self._service_of(task))
             self._halted.add(entry.id)
             self._cleared.ring()
-            await entry.wait_news(rung)
+            await entry.wait_news(since)
         elif operation is None:
-            await self._wait(entry, task, rung)
+            await self._wait(entry, task, since)
         elif not isinstance(operation, SUSPECT):
             await self._perform(entry, task, operation)
         elif why := self._boundary.why_held(entry.key):
             entry.error = why
             self._tell(entry)
             with trio.move_on_after(LOOK_AGAIN):
-                await entry.wait_news(rung)
+                await entry.wait_news(since)
         elif not isinstance(operation, Start) or await self._begin(entry, task):
             with self._boundary.handling(entry.key):
                 await self._perform(entry, task, operation)
@@ -723,10 +723,10 @@ class Worker:
         failure = leaf_of(failures)
         return str(failure) if isinstance(failure, WORLD) else self._boundary.explain(key, failures)
 
-    async def _wait(self, entry: LocalTask, task: TaskAssignment, rung: int) -> None:
+    async def _wait(self, entry: LocalTask, task: TaskAssignment, since: int) -> None:
         """Return when the assignment changed, or the container did something."""
         if entry.progress.phase is not Phase.RUNNING:
-            await entry.wait_news(rung)
+            await entry.wait_news(since)
             return
         if entry.cause_of(entry.container).fault:
             await self._stopping.stop(entry, task)
@@ -736,7 +736,7 @@ class Worker:
             await self._interruptible(entry, lambda: self._after_start(entry, task))
             return
         await self._update_limits(entry, task)
-        await self._watching.run(entry, task, rung)
+        await self._watching.run(entry, task, since)
         if entry.cause_of(entry.container).fault:
             return  # the next look stops it
         state = self._supervisor.state_of(entry.container)
@@ -985,7 +985,7 @@ class Worker:
             # It could not be stopped, or cleared away: that is tried again.
             self._tell(entry)
             with trio.move_on_after(LOOK_AGAIN):
-                await entry.bell.wait()
+                await entry.notifier.wait()
             if not entry.stopping:  # else its error stays until it has ended
                 entry.error = ""
                 self._tell(entry)
@@ -995,7 +995,7 @@ class Worker:
             self._tell(entry)
             await self._exited.forget(entry)
             with trio.move_on_after(RETRY_ALONE):
-                await entry.bell.wait()
+                await entry.notifier.wait()
             attempt = entry.progress.attempt + 1
             entry.progress = replace(entry.progress, phase=Phase.NEW, attempt=attempt)
             return

@@ -57,7 +57,7 @@ class Certifier:
         """Until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
-                state, rung = self._store.state, self._step_ended.rung
+                state, since = self._store.state, self._step_ended.rung
                 try:
                     seconds = await self._look(nursery)
                 except ControlError as exc:
@@ -65,7 +65,7 @@ class Certifier:
                     await trio.sleep(WRITE_PAUSE)
                     continue
                 with trio.move_on_after(seconds):
-                    ended = partial(self._step_ended.wait_beyond, rung)
+                    ended = partial(self._step_ended.wait_beyond, since)
                     await wait_any([partial(self._wait_changed, state), ended])
 
     async def _wait_changed(self, old: ClusterState) -> None:

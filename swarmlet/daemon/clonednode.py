@@ -100,11 +100,11 @@ class CloneDetector:
 
     async def run(self) -> None:
         while True:
-            rung = self._suspected.rung
+            since = self._suspected.rung
             await self.look()
             pause = PAUSE_AT_FIRST if self._age < BOOT_SECONDS else PAUSE_LATER
             with trio.move_on_after(pause if self._places() else math.inf):
-                await self._suspected.wait_beyond(rung)
+                await self._suspected.wait_beyond(since)
 
     def moved(self) -> None:
         """This host has another address. A copy may get its first one long after its start."""

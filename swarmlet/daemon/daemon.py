@@ -146,7 +146,7 @@ class Daemon:
             own_ports=settings.own_ports,
             boundary=boundary,
         )
-        self.network.surroundings.read_reserved = SavedSettings(settings.run_dir).reserved_by_others
+        self.network.observer.read_reserved = SavedSettings(settings.run_dir).reserved_by_others
         self.events = EventBus(boundary)
         self.usage_history = UsageHistory()
         self.images.arrivals.came = lambda name, digest: self.events.tell(
@@ -186,7 +186,7 @@ class Daemon:
             self.images,
             lambda: self.node,
             self._respond,
-            self.network.surroundings.let_yield,
+            self.network.observer.let_yield,
             self._passwords.of,
             self.settings.state_dir / "local" / "registry-port-taken",
         )
@@ -269,7 +269,7 @@ class Daemon:
             of_tasks = (one for one in left if one.id not in self.engine.table)
             await hostshutdown.stop_each(self.engine.executor, of_tasks)
 
-        self.network.surroundings.note_shutdown()
+        self.network.observer.note_shutdown()
         with self.boundary.contained("shutdown"):
             await hostshutdown.stop_all(self.engine.executor, stop_standalone, stop_tasks)
             if self.node is not None:

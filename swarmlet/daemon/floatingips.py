@@ -184,13 +184,13 @@ class FloatingIps:
         with subscribed(ROUTE, LINKS | ADDRESSES | ADDRESSES_6 | ROUTES_6) as notices:
             async with trio.open_nursery() as nursery:
                 while not self._has_ended:
-                    rung = self._news.rung
+                    since = self._news.rung
                     self._is_stale |= bool(list(messages(notices)))
                     await self._look()
                     self._watch(nursery)
                     self._check_conflicts(nursery)
                     with trio.move_on_after(TICK if self._addresses else math.inf):
-                        await self._news.wait_beyond(rung)
+                        await self._news.wait_beyond(since)
 
     async def _look(self) -> None:
         if self._is_stale:

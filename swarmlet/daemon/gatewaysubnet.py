@@ -6,7 +6,7 @@ import logging
 from dataclasses import replace
 from ipaddress import ip_network
 
-from overlay.hostaddresses import read_own_subnet, read_surroundings
+from overlay.hostaddresses import read_host_prefixes, read_own_subnet
 from overlay.naming import Naming
 from swarmlet.daemon.config import GATEWAY_SUBNET, Settings
 from swarmlet.model.subnets import free_subnet
@@ -29,7 +29,7 @@ def settle_gateway(settings: Settings) -> Settings:
     try:
         subnet = read_own_subnet(Naming())
         if subnet is None:
-            used = [one.subnet for one in read_surroundings(Naming())]
+            used = [one.subnet for one in read_host_prefixes(Naming())]
             default = ip_network(GATEWAY_SUBNET)
             pools = (default, *map(ip_network, POOLS))
             found = (free_subnet(pool, default.prefixlen, used) for pool in pools)

@@ -275,7 +275,7 @@ class NodeGossip:
             self._nursery = None
             self._ended.set()
 
-    async def run_on_detour(self, datagrams: trio.socket.SocketType) -> None:
+    async def run_on_nat_tunnel(self, datagrams: trio.socket.SocketType) -> None:
         """Beside run(), gossip over *datagrams* with the addresses of the NAT tunnel."""
         await self._running.wait()
         assert self._gossip is not None

@@ -63,7 +63,7 @@ async def open_when_possible(
     return node_port
 
 
-async def follow_detour(
+async def follow_nat_tunnel(
     host: str,
     port: int,
     address: Callable[[], str],

@@ -41,13 +41,13 @@ from swarmlet.daemon.imagesharing import NodeSharing
 from swarmlet.daemon.joining import open_journal
 from swarmlet.daemon.listeners import (
     NodeListeners,
-    follow_detour,
+    follow_nat_tunnel,
     open_node_port,
     open_when_possible,
 )
 from swarmlet.daemon.peercalls import Calls
 from swarmlet.daemon.quorum import votes_missed_by
-from swarmlet.daemon.raftlog import run_once_there_is_room, see_to_log
+from swarmlet.daemon.raftlog import prepare_log, run_once_there_is_room
 from swarmlet.daemon.roots import RootFollower
 from swarmlet.daemon.splitbrain import SplitBrainDetector, ask_epoch, is_promoted_again
 from swarmlet.engine.executor import Executor
@@ -173,7 +173,7 @@ class Node:
         )
         self._floor_written = self.clock.floor
         self.manager: Manager | None = None
-        network.surroundings.is_log_short = self._is_log_short
+        network.observer.is_log_short = self._is_log_short
         self.transport = Transport(
             lambda: self._credentials,
             NodeAdmission(
@@ -404,13 +404,13 @@ class Node:
                 await nursery.start(self._serve, node_port)
             else:
                 nursery.start_soon(self._serve_when_possible)
-            has_room = await self._see_to_log()
+            has_room = await self._prepare_log()
             if self.manager is not None:
                 self.manager.founding = founding
                 if has_room:
                     await nursery.start(self.manager.run)
                 else:  # its tasks do not wait for that
-                    nursery.start_soon(run_once_there_is_room, self.manager, self._see_to_log)
+                    nursery.start_soon(run_once_there_is_room, self.manager, self._prepare_log)
                 nursery.start_soon(recheck_forever, self.manager.store, self.transport)
                 nursery.start_soon(run_components, self, Scope.MANAGER)
             await nursery.start(self.renewer.run)
@@ -422,9 +422,9 @@ class Node:
             task_status.started()
             await trio.sleep_forever()
 
-    async def _see_to_log(self) -> bool:
+    async def _prepare_log(self) -> bool:
         folder = self.settings.state_dir
-        return await see_to_log(folder, self._vault, self._credentials, self.managers())
+        return await prepare_log(folder, self._vault, self._credentials, self.managers())
 
     async def _serve(
         self,
@@ -438,17 +438,17 @@ class Node:
                 nursery.start_soon(self.gossip.run, node_port.datagrams)
                 task_status.started()
                 nat_tunnel = self._network.nat_tunnel
-                await follow_detour(
-                    *self._listen, lambda: nat_tunnel.own_address, self._serve_detour
+                await follow_nat_tunnel(
+                    *self._listen, lambda: nat_tunnel.own_address, self._serve_nat_tunnel
                 )
 
     async def _serve_when_possible(self) -> None:
         await self._serve(await open_when_possible(*self._listen, ipv6=":" in self.address))
 
-    async def _serve_detour(self, node_port: NodeListeners) -> None:
+    async def _serve_nat_tunnel(self, node_port: NodeListeners) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.transport.serve, node_port.listeners, self._handlers())
-            nursery.start_soon(self.gossip.run_on_detour, node_port.datagrams)
+            nursery.start_soon(self.gossip.run_on_nat_tunnel, node_port.datagrams)
 
     async def _follow_address(self) -> None:
         """Notice another address from the DHCP server, and tell the other nodes."""
@@ -639,7 +639,7 @@ class Node:
                 self.id,
                 self.gossip,
                 is_member=lambda node: node in self._may,
-                shuts_down=lambda: self._network.surroundings.view.shuts_down,
+                shuts_down=lambda: self._network.observer.view.shuts_down,
                 has_ingress=lambda: self._proxies is not None and self._proxies.has_ingress(),
             )
         if self.floating is not None:

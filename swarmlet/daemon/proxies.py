@@ -213,7 +213,7 @@ class NodeProxies:
             partial(gossip.changed.wait_beyond, gossip.changed.rung),
         ]
         if self._agent.assignment.remembered:
-            waits.append(partial(network.wait_wished, network.wished))
+            waits.append(partial(network.wait_requested, network.generation))
         if store is not None and with_secrets and self._settings(INGRESS) is None:
             waits.append(partial(store.wait_beyond, store.state.index))
         is_told = next(self._agent.assignment.all(Kind.CLUSTER, ClusterView), None) is not None

@@ -30,7 +30,7 @@ RETRY = 2.0
 NO_ROOM = "its disk is too full for a raft log: free space there, and it takes part by itself"
 
 
-async def see_to_log(
+async def prepare_log(
     state_dir: Path, vault: Vault, credentials: Credentials, managers: Iterable[ManagerView]
 ) -> bool:
     """Make the log that a node of its role needs to begin, and remove what it must not have.
@@ -70,7 +70,7 @@ def discard_superseded_log(state_dir: Path, vault: Vault) -> None:
 
 
 async def run_once_there_is_room(manager: Manager, see: Callable[[], Awaitable[bool]]) -> None:
-    """Run a new *manager* whose log did not fit on the disk. *see* is see_to_log() for it."""
+    """Run a new *manager* whose log did not fit on the disk. *see* is prepare_log() for it."""
     manager.fault = NO_ROOM
     logger.error("manager does not take part reason=%s", NO_ROOM)
     while not await see():  # noqa: ASYNC110 - nothing tells of room on a disk

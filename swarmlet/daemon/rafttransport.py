@@ -122,7 +122,7 @@ class _Peer:
 
     def __init__(self) -> None:
         self.queue: list[Message] = []
-        self.bell = Notifier()
+        self.notifier = Notifier()
         self.stream: FrameStream | None = None  # while there is one
         self.scope = trio.CancelScope()  # of that stream
         self.sent = 0  # messages on it
@@ -181,7 +181,7 @@ class RaftLink:
         for server in servers:
             peer = self._peer(server)
             if peer is not None and peer.stream is None:
-                peer.bell.ring()
+                peer.notifier.ring()
 
     def moved(self) -> None:
         """This host has another address: streams from the old one are dead and do not know."""
@@ -211,14 +211,14 @@ class RaftLink:
                 peer.scope.cancel()
         if not peer.queue and peer.stream is not None and peer.stream.send_now(message):
             if peer.stream.unsent:
-                peer.bell.ring()
+                peer.notifier.ring()
             return
         if len(peer.queue) >= QUEUE_MAX:
             assert self._replica is not None
             self._replica.report_unreachable(to)
             return
         peer.queue.append(message)
-        peer.bell.ring()
+        peer.notifier.ring()
 
     async def send_snapshot(self, to: ServerId, header: SnapshotHeader, chunks: ChunksFrom) -> None:
         with trio.move_on_after(SNAPSHOT_TIMEOUT):
@@ -281,9 +281,9 @@ class RaftLink:
                     # Its process is gone and its port refuses: no need to wait for a timeout.
                     self._replica.connection_refused(to)
                 had_stream, pause = False, 0.0
-                rung = peer.bell.rung
+                since = peer.notifier.rung
                 await trio.sleep(RETRY)
-                await peer.bell.wait_beyond(rung)
+                await peer.notifier.wait_beyond(since)
                 continue
             had_stream, began, peer.sent = True, trio.current_time(), 0
             self._replica.report_round_trip(to, stream.round_trip())
@@ -314,12 +314,12 @@ class RaftLink:
             peer.stream = stream
             try:
                 while True:
-                    rung = peer.bell.rung
+                    since = peer.notifier.rung
                     if peer.queue or stream.unsent:
                         messages, peer.queue = peer.queue, []
                         await stream.send_many(messages)
                     else:
-                        await peer.bell.wait_beyond(rung)
+                        await peer.notifier.wait_beyond(since)
             finally:
                 peer.stream = None
 

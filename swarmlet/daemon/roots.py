@@ -60,11 +60,11 @@ class RootFollower:
     async def run(self) -> None:
         """Get a certificate from each new root, until cancelled."""
         while True:
-            rung = self._moved.rung
+            since = self._moved.rung
             if self._signer and not self._is_signed():
                 await trio.sleep(renewal_pause(self._nodes(), self._rng))
                 self._renew()
-            await self._moved.wait_beyond(rung)
+            await self._moved.wait_beyond(since)
 
     def _is_signed(self) -> bool:
         """Whether the root that signs now has signed this node."""

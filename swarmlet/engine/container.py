@@ -91,7 +91,7 @@ class Container:
     find_state: Callable[[str], ContainerState | None]  # the supervisor's, as it is now
     stage: Stage = Stage.RESTING
     lock: trio.Lock = field(default_factory=trio.Lock)
-    bell: Notifier = field(default_factory=Notifier)  # rung at each change
+    notifier: Notifier = field(default_factory=Notifier)  # notified at each change
     streak: Streak = field(default_factory=Streak)
     kill_at: float = float("inf")  # when the grace of a stop runs out
     stays_until: float = 0.0  # before that its end is noted only for a call that changes it
@@ -214,7 +214,7 @@ class Container:
         """Go on to *stage*. The caller has the lock."""
         assert stage in FOLLOWING[self.stage], f"{self.id}: {self.stage} -> {stage}"
         self.stage = stage
-        self.bell.ring()
+        self.notifier.ring()
 
     def count_exit(self, code: int) -> None:
         self.exits += 1
@@ -230,7 +230,7 @@ class Container:
     async def wait_until(self, holds: Callable[[], bool]) -> None:
         """Return when *holds*, or when it is gone."""
         while not (holds() or self.stage is Stage.GONE):
-            await self.bell.wait()
+            await self.notifier.wait()
 
     @asynccontextmanager
     async def held(self, *, at_rest: bool = False) -> AsyncIterator[None]:
@@ -247,7 +247,7 @@ class Container:
         """Return once it is not being started. Raises Conflict: a server may keep it for ever."""
         with trio.move_on_after(START_TIMEOUT):
             while self.is_starting:
-                await self.bell.wait_beyond(self.bell.rung)
+                await self.notifier.wait_beyond(self.notifier.rung)
             return
         raise Conflict(
             f'cannot remove container "{self.name}": its start is under way: stop the container '
@@ -354,7 +354,7 @@ class Container:
 
     def part(self, visitor: trio.CancelScope) -> None:
         del self.visitors[visitor]
-        self.bell.ring()
+        self.notifier.ring()
 
     async def wait_for_writer(self) -> None:
         """Return when no visitor writes to the resting container."""

@@ -339,7 +339,7 @@ class Engine(EngineState):
 
     def _tell_frozen(self, container: AnyContainer, action: str) -> None:
         if isinstance(container, Container):  # the events of tasks come from the runtime's changes
-            container.bell.ring()
+            container.notifier.ring()
             self.tell(container, action)
 
     # Waiting and attaching.

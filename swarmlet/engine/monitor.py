@@ -244,11 +244,11 @@ class Monitor:
                     async for id_, _ in changes:
                         if container := self._own.table.get(id_):
                             self._tell_oom_kills(container)
-                            container.bell.ring()
+                            container.notifier.ring()
                 except Exception as exc:
                     self._own.boundary.explain("containers", exc)
                     for container in self._own.table.values():  # which one had changed is not known
-                        container.bell.ring()
+                        container.notifier.ring()
 
     def _tell_oom_kills(self, container: Container) -> None:
         state = container.state
@@ -435,23 +435,23 @@ class Monitor:
                     container.fault = ""  # it is looked at again, and may be well
 
     async def _look(self, container: Container) -> None:
-        rung = container.bell.rung
+        since = container.notifier.rung
         match self._next(container):
             case Operation.WATCH:
-                await self._watch(container, rung)
+                await self._watch(container, since)
             case Operation.SETTLE if trio.current_time() < container.stays_until:
                 with trio.move_on_at(container.stays_until):
-                    await container.bell.wait_beyond(rung)
+                    await container.notifier.wait_beyond(since)
             case Operation.SETTLE:
                 async with container.lock:
                     await self.settle(container)
             case Operation.REJOIN:
                 with container.returning():
-                    await self._rejoin(container, rung)
+                    await self._rejoin(container, since)
             case Operation.START:
-                await self._start_when_due(container, rung)
+                await self._start_when_due(container, since)
             case Operation.WAIT:
-                await container.bell.wait_beyond(rung)
+                await container.notifier.wait_beyond(since)
 
     def _next(self, container: Container) -> Operation:
         dependency = self._own.sandboxes.dependency_of(container)
@@ -494,16 +494,16 @@ class Monitor:
         """Then its work is not done, though it may have ended with 0."""
         return self._own.executor.records.cause_of(container.id) == WITH_HOST
 
-    async def _watch(self, container: Container, rung: int) -> None:
+    async def _watch(self, container: Container, since: int) -> None:
         """While it runs: wait for a change, and ask after its health."""
         executor, checks = self._own.executor, checks_of(container.record)
         if checks.health is None or container.phase is Phase.PAUSED:
-            await container.bell.wait_beyond(rung)
+            await container.notifier.wait_beyond(since)
             return
 
         def save(_: Health) -> None:
             executor.save(container.run)
-            container.bell.ring()
+            container.notifier.ring()
 
         publish = partial(self._own.tell, container)
         check = partial(executor.check, container.run, checks, health_changed=save, publish=publish)
@@ -511,7 +511,7 @@ class Monitor:
 
     async def _wait_end(self, container: Container) -> None:
         while self._next(container) is Operation.WATCH and container.phase is Phase.RUNNING:
-            await container.bell.wait()
+            await container.notifier.wait()
 
     async def _note_end(self, container: Container) -> None:
         """Its process has ended: note how, and do what follows. The caller has the lock."""
@@ -575,7 +575,7 @@ class Monitor:
         container.move(Stage.RESTING)
         self._own.sandboxes.tell_partners(container)
 
-    async def _rejoin(self, container: Container, rung: int) -> None:
+    async def _rejoin(self, container: Container, since: int) -> None:
         """End it, to be started in the namespaces that the containers it shares them with have."""
         logger.info("local container follows another one id=%s", container.id)
         try:
@@ -583,14 +583,14 @@ class Monitor:
         except RuntimeFailure as exc:
             logger.warning("local container not stopped id=%s reason=%s", container.id, exc)
             with trio.move_on_after(LOOK_AGAIN):
-                await container.bell.wait_beyond(rung)
+                await container.notifier.wait_beyond(since)
         else:
             async with container.lock:
                 await self.settle(container)
 
-    async def _start_when_due(self, container: Container, rung: int) -> None:
+    async def _start_when_due(self, container: Container, since: int) -> None:
         """Start it without a caller that waits. A failure counts as a run that failed."""
-        changed = partial(container.bell.wait_beyond, rung)
+        changed = partial(container.notifier.wait_beyond, since)
         if container.stage is Stage.WAITING and not await container.run.wait_for_restart(changed):
             return
         await container.wait_for_writer()

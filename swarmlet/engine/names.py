@@ -28,7 +28,7 @@ thrifty tidy tough trim trusty upbeat vivid warm wise witty young zesty
 MOODS = tuple(_MOODS.split())
 #: People of science and engineering.
 _PEOPLE = """
-agnesi ampere archimedes babbage banach bell bernoulli bohr boole borg bose brahmagupta cantor
+agnesi ampere archimedes babbage banach notifier bernoulli bohr boole borg bose brahmagupta cantor
 carson cerf chandrasekhar clarke cori curie dijkstra dirac elion engelbart erdos euclid euler
 faraday fermat fermi feynman franklin galileo gauss germain goodall hamilton hawking heisenberg
 herschel hertz hopper hypatia jemison johnson joliot kalam kepler khayyam kilby knuth kovalevskaya

@@ -238,11 +238,11 @@ class Overrides:
         """Until cancelled: forget what is over."""
         while True:
             await self._host.wait_open()
-            generation = self._host.wished
+            generation = self._host.generation
             if self._table:
                 async with self.changing:
                     await self._forget()
-            await self._host.wait_wished(generation)
+            await self._host.wait_requested(generation)
 
     async def _forget(self) -> None:
         kept = {}

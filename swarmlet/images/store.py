@@ -93,7 +93,7 @@ class ImageStore:
         self.sending = Turns()
         self.platform = platform or host_platform(os.uname().machine)
         self._root = root
-        #: Rung when images or names came or went.
+        #: Notified when images or names came or went.
         self.changed = Notifier()
         self._limits = limits
         self._blobs = Blobs(root, free_bytes_min=limits.free_bytes_min)

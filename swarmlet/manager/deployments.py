@@ -84,7 +84,7 @@ def is_resumable(row: StackRevision) -> bool:
 class Deployments:
     def __init__(self) -> None:
         self._all: dict[tuple[str, str], Deployment] = {}
-        #: Rung when the leader's process has one more to begin.
+        #: Notified when the leader's process has one more to begin.
         self.added = Notifier()
 
     def find(self, stack: str, id_: str) -> Deployment | None:

@@ -37,7 +37,7 @@ from swarmlet.model.subnets import OF_BRIDGE, BySubnet, IPNetwork
 from swarmlet.util.records import dataclass
 
 #: The most that one node may report.
-PORTS_MAX, SURROUNDINGS_MAX = 500, 200
+PORTS_MAX, PREFIXES_MAX = 500, 200
 DEVICES_MAX = 500
 TEXT_CHARACTERS_MAX = 100
 #: Nodes that one text names.
@@ -56,7 +56,7 @@ def usable_host(host: HostView) -> HostView:
         ),
         surroundings=tuple(
             replace(one, interface=one.interface[:TEXT_CHARACTERS_MAX])
-            for one in host.surroundings[:SURROUNDINGS_MAX]
+            for one in host.surroundings[:PREFIXES_MAX]
             if _network(one.subnet) is not None
         ),
         disk_fault=host.disk_fault[:TEXT_CHARACTERS_MAX],

@@ -25,7 +25,7 @@ from swarmlet.util.waiting import Notifier
 
 class Observations:
     def __init__(self) -> None:
-        self._bell = Notifier()
+        self._notifier = Notifier()
         self._seen: dict[TaskId, Observation] = {}
         self._seen_copy: Mapping[TaskId, Observation] = {}
         self._stirred: dict[TaskId, None] = {}  # in _seen, since that copy
@@ -330,15 +330,15 @@ class Observations:
 
     def _change(self) -> None:
         self._copies = None
-        self._bell.ring()
+        self._notifier.ring()
 
     @property
     def changes(self) -> int:
         """Grows with each change, so that a loop knows whether to look again."""
-        return self._bell.rung
+        return self._notifier.rung
 
     async def wait_beyond(self, changes: int) -> None:
-        await self._bell.wait_beyond(changes)
+        await self._notifier.wait_beyond(changes)
 
     def _forget(self, task: TaskId) -> None:
         self._copies = None

@@ -179,7 +179,7 @@ class HostNetwork:
         self._encryption = Encryption(run_dir, state_dir, self.poke)
         self.nat_tunnel = NatTunnel(state_dir, self.poke, lambda: self._encryption.has_wireguard)
         self._paths = PathMtus(lambda: self._tell_leader())
-        self.surroundings = HostObserver(
+        self.observer = HostObserver(
             self._gateway,
             state_dir,
             lambda: self._ipv6_proxy.inodes() | self._reserved.inodes(),
@@ -249,7 +249,7 @@ class HostNetwork:
         if not (ports := self.tunnel_ports):
             return ""
         if (fault := self._encryption.fault) == BEGINS:
-            held = {one.port for one in self.surroundings.present if one.protocol is Protocol.UDP}
+            held = {one.port for one in self.observer.present if one.protocol is Protocol.UDP}
             has_tunnel = any(n.encrypted for n in self.assignment.all(Kind.NETWORK, NetworkView))
             if not self._encryption.has_wireguard:
                 fault = MISSING
@@ -312,11 +312,11 @@ class HostNetwork:
         return self._needs.own
 
     @property
-    def wished(self) -> int:
+    def generation(self) -> int:
         """Grows with each change of the assignment, and of what this host's containers need."""
         return self._requested.rung
 
-    async def wait_wished(self, beyond: int) -> None:
+    async def wait_requested(self, beyond: int) -> None:
         await self._requested.wait_beyond(beyond)
 
     async def wait_assigned(self) -> None:
@@ -474,8 +474,8 @@ class HostNetwork:
         if local != self._needs.local:
             self._needs.local = local
             self._reserved.update(local.host_ports)
-            self.surroundings.containers = local.host_ports
-            self.surroundings.sandboxes = len(local.sandboxes)
+            self.observer.containers = local.host_ports
+            self.observer.sandboxes = len(local.sandboxes)
             self._requested.ring()
             self._urgent = self._requested.rung
 
@@ -507,7 +507,7 @@ class HostNetwork:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the kernel as requested, until cancelled, which leaves it as it is."""
         await self._needs.load()
-        await self.surroundings.load()
+        await self.observer.load()
         self._needs.restarted = self._has_leftovers()  # a tmpfs has them
         task_status.started()
         await self.wait_open()
@@ -523,7 +523,7 @@ class HostNetwork:
                 await nursery.start(self._reconciler.run)
                 await nursery.start(self._resolver.run)
                 nursery.start_soon(self._ipv6_proxy.run)
-                sides = self.surroundings, self._encryption, self.nat_tunnel, self._paths
+                sides = self.observer, self._encryption, self.nat_tunnel, self._paths
                 for side in (*sides, self._ipv6_servers, self.mesh_servers, self._reserved):
                     nursery.start_soon(self._boundary.keep_up, side.run)
                 nursery.start_soon(self._follow_programs)
@@ -567,13 +567,13 @@ class HostNetwork:
 
         The same for addresses of the ingress network that the host has on another link.
         """
-        overlap = self.surroundings.overlap
+        overlap = self.observer.overlap
         while True:
-            rung = self.surroundings.changed.rung
-            before, overlap = overlap, self.surroundings.overlap
-            if self.surroundings.disputed != self._disputed or overlap != before:
+            since = self.observer.changed.rung
+            before, overlap = overlap, self.observer.overlap
+            if self.observer.disputed != self._disputed or overlap != before:
                 self._requested.ring()
-            await self.surroundings.changed.wait_beyond(rung)
+            await self.observer.changed.wait_beyond(since)
 
     def _has_leftovers(self) -> bool:
         folder = self._run_dir / NETNS_FOLDER
@@ -706,17 +706,17 @@ class HostNetwork:
     async def _topology(self) -> Topology:
         topology = await self._needs.topology(self.topology)
         # Looked at again: what is published from now on may be a program's already.
-        self.surroundings.look_at_ports(topology.ports)
-        self._disputed = self.surroundings.disputed
-        await self.surroundings.store()
-        self.surroundings.watch_ingress(topology.ingress_subnets.get(6))
+        self.observer.look_at_ports(topology.ports)
+        self._disputed = self.observer.disputed
+        await self.observer.store()
+        self.observer.watch_ingress(topology.ingress_subnets.get(6))
         return replace(
             topology,
             underlay=replace(
                 topology.underlay, local_address=self._local_address_for(topology.underlay.address)
             ),
             listeners=topology.listeners | self._disputed,
-            has_ipv6=(PROC_SYS_NET / "ipv6").exists() and not self.surroundings.overlap,
+            has_ipv6=(PROC_SYS_NET / "ipv6").exists() and not self.observer.overlap,
         )
 
     def _local_address_for(self, address: IPAddress) -> IPAddress | None:

@@ -111,7 +111,7 @@ class Encryption:
         self._again_at = 0.0
         self._reclaim_at: list[float] = []
         self._review = Review()
-        self._bell = Notifier()
+        self._notifier = Notifier()
         #: Why encrypted networks do not work here; "" if they do.
         self.fault = BEGINS
         #: What can_encrypt() last said. Others ask here, since that may block.
@@ -131,13 +131,13 @@ class Encryption:
             self._listed = Listed(listed, time.time())
         if (wanted, epoch) != (self._wanted, self._epoch):
             self._wanted, self._epoch = wanted, epoch
-            self._bell.ring()
+            self._notifier.ring()
 
     def reset(self, keys: Iterable[str]) -> None:
         """The host with these public *keys* has booted or set its clock."""
         if self._wanted is not None:
             self._review.reset.update(keys)
-            self._bell.ring()
+            self._notifier.ring()
 
     def reclaim(self) -> None:
         """Make new handshakes with all hosts, because another host has had this one's keys.
@@ -153,7 +153,7 @@ class Encryption:
 
     async def run(self) -> None:
         while True:
-            rung = self._bell.rung
+            since = self._notifier.rung
             # From before the look, so that nothing is missed; and for one turn only, because a
             # socket keeps its namespace alive.
             notices = await self._subscribe()
@@ -163,7 +163,7 @@ class Encryption:
                     if notices and not self.fault:  # a try that fails causes notices itself
                         nursery.start_soon(self._ring_when_told, notices)
                     with trio.move_on_after(self._pause):
-                        await self._bell.wait_beyond(rung)
+                        await self._notifier.wait_beyond(since)
                     nursery.cancel_scope.cancel()
 
     @property
@@ -182,7 +182,7 @@ class Encryption:
         """Whatever it is: nothing but the devices is in that namespace."""
         await trio.lowlevel.wait_readable(notices)
         await trio.sleep(SETTLE)
-        self._bell.ring()
+        self._notifier.ring()
 
     async def _reconcile_all(self) -> None:
         before = self.public_keys, self.fault, self.has_wireguard

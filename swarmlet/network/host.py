@@ -18,7 +18,7 @@ from pathlib import Path
 
 import trio
 
-from overlay.hostaddresses import HostPrefix, read_links_ipv6, read_surroundings
+from overlay.hostaddresses import HostPrefix, read_host_prefixes, read_links_ipv6
 from overlay.modules import has_module
 from overlay.monitor import ADDRESSES, ADDRESSES_6, LINKS, ROUTES, ROUTES_6, messages, subscribed
 from overlay.naming import Naming
@@ -159,7 +159,7 @@ LOOK, LOOKS, LOOKS_MAX = 1.0, 5, 600
 PROC = Path("/proc")
 NAMING = Naming()
 #: What is told to the leader, at most.
-PORTS_MAX, SURROUNDINGS_MAX = 500, 200
+PORTS_MAX, PREFIXES_MAX = 500, 200
 #: A subnet of no more addresses is a line to one peer, of which a VPN server has hundreds.
 LINE_ADDRESSES = 4
 #: The first port that the kernel gives to clients: most UDP sockets from there on are no servers.
@@ -333,7 +333,7 @@ class HostObserver:
                 self._is_stale |= self._notices is None or bool(list(messages(self._notices)))
                 if not (self._is_stale or anyway):
                     return
-                found = await trio.to_thread.run_sync(read_surroundings, NAMING)
+                found = await trio.to_thread.run_sync(read_host_prefixes, NAMING)
                 self._links_ipv6 = await trio.to_thread.run_sync(read_links_ipv6, NAMING)
             except OSError as exc:
                 logger.warning("addresses of the host not read reason=%s", exc)
@@ -428,7 +428,7 @@ def _to_tell(
     ranked += sorted((HostPrefix(subnet, OF_BRIDGE) for subnet in bridges), key=rank)
     return tuple(
         SurroundingView(subnet=str(one.subnet), interface=one.interface, is_link=one.is_link)
-        for one in ranked[:SURROUNDINGS_MAX]
+        for one in ranked[:PREFIXES_MAX]
     )
 
 

@@ -165,7 +165,7 @@ class _Watcher:
         self._path_of = path_of
         self._tell = tell
         self._watched: dict[str, _Watched] = {}
-        self._bell = Notifier()
+        self._notifier = Notifier()
 
     async def _watch(self, wanted: Mapping[SandboxId, Place]) -> None:
         before, now = self._watched, trio.current_time()
@@ -176,12 +176,12 @@ class _Watcher:
                 # At once: a daemon that starts again must not take the clients back for a while.
                 await self._look(id_, new[id_])
         self._watched = {id_: new.get(id_) or before[id_] for id_ in wanted}
-        self._bell.ring()
+        self._notifier.ring()
 
     async def run(self) -> None:
         """Look at what is due, until cancelled."""
         while True:
-            rung = self._bell.rung
+            since = self._notifier.rung
             for id_, one in list(self._watched.items()):
                 if one.due <= trio.current_time():
                     before = one.served, one.is_stale
@@ -190,7 +190,7 @@ class _Watcher:
                         self._tell(id_)
             due = min((one.due for one in self._watched.values()), default=math.inf)
             with trio.move_on_at(due):
-                await self._bell.wait_beyond(rung)
+                await self._notifier.wait_beyond(since)
 
     async def _look(self, sandbox: str, one: _Watched) -> None:
         read = partial(read_listeners, ipv6=True)
@@ -254,7 +254,7 @@ class MeshServers(_Watcher):
                 now = trio.current_time()
                 # Another object: a look that is under way may have come too early.
                 one = self._watched[task] = replace(one, since=now, due=now, is_stale=True)
-                self._bell.ring()
+                self._notifier.ring()
         if not (task in self._ready and one and one.is_stale):
             self.send(task, self.complete(task, seen))
 
@@ -398,10 +398,10 @@ class _Open:
 
 @dataclass(slots=True)
 class _Spare:
-    """Connections for the sockets that have used up their own. The bell rings when any ends."""
+    """Connections for the sockets that have used up their own. It notifies when any ends."""
 
     left: int
-    bell: Notifier = field(default_factory=Notifier)
+    notifier: Notifier = field(default_factory=Notifier)
 
 
 def spare_connections() -> int:
@@ -419,7 +419,7 @@ class Ipv6Proxy:
         self._memo = Memo()
         # These two are turned only when they are asked: most passes change no port.
         self._proxied_memo, self._redirect_drafts = Memo(), Memo()
-        self._bell = Notifier()
+        self._notifier = Notifier()
 
     def inodes(self) -> frozenset[int]:
         """Return by which our sockets are known in the kernel's tables."""
@@ -445,7 +445,7 @@ class Ipv6Proxy:
         self._open_missing(wanted)
         for proxied, one in self._open.items():
             one.proxied_ports = wanted[proxied]
-        self._bell.ring()
+        self._notifier.ring()
         sockets = {proxied: one.port for proxied, one in self._open.items()}
         make = partial(self._redirects, served, servers or {})
         return self._memo.make("redirects", (wanted, sockets, served, servers), make)
@@ -487,12 +487,12 @@ class Ipv6Proxy:
         try:
             async with trio.open_nursery() as nursery:
                 while True:
-                    rung = self._bell.rung
+                    since = self._notifier.rung
                     for proxied, one in self._open.items():
                         if not one.is_served:
                             one.is_served = True
                             nursery.start_soon(_serve, proxied, one, spare, self._boundary)
-                    await self._bell.wait_beyond(rung)
+                    await self._notifier.wait_beyond(since)
         finally:
             self.update(None)
 
@@ -567,12 +567,12 @@ async def _serve_streams(
         finally:
             clients -= 1
             spare.left += clients >= CLIENTS_MAX
-            spare.bell.ring()
+            spare.notifier.ring()
 
     async with trio.open_nursery() as nursery:
         while True:
             while clients >= CLIENTS_MAX and spare.left <= 0:
-                await spare.bell.wait()
+                await spare.notifier.wait()
             try:
                 accepted, address = await listener.accept()
             except OSError as exc:  # the client went away, or descriptors are short

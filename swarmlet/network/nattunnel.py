@@ -73,7 +73,7 @@ class NatTunnel:
         self._stored: TunnelEnd | None = None
         self._tunnel: Tunnel | None = None  # as it shall be
         self._made: Tunnel | None = None
-        self._bell = Notifier()
+        self._notifier = Notifier()
         self._greeted_at = -math.inf
         self._review = Review()
         #: Why this host cannot take part, though it should; "" if it can.
@@ -127,7 +127,7 @@ class NatTunnel:
                 self._end, local_address=""
             )  # it has moved, and nothing is in between
         self.is_stranded = self._end is None and not is_own(seen)
-        self._bell.ring()
+        self._notifier.ring()
         return self.own_address != before
 
     def want(self, nodes: Collection[NodeView], alive: Collection[NodeId]) -> None:
@@ -142,13 +142,13 @@ class NatTunnel:
                 wanted = self._as_tunnel(self._end, own.port, nodes, alive)
         if wanted != self._tunnel:
             self._tunnel = wanted
-            self._bell.ring()
+            self._notifier.ring()
 
     def reset(self, key: str) -> None:
         """The host with that public *key* has booted or set its clock."""
         if self._tunnel is not None:
             self._review.reset.add(key)
-            self._bell.ring()
+            self._notifier.ring()
 
     def _make_end(self, nodes: Iterable[NodeView]) -> bool:
         """Have a key, and an address that no other node has; False if there is no WireGuard."""
@@ -203,20 +203,20 @@ class NatTunnel:
         """Look at once when another program harms the device. Free for hosts that have none."""
         while True:
             while self._tunnel is None:
-                await self._bell.wait()
+                await self._notifier.wait()
             with suppress(OSError), subscribed(ROUTE, LINKS | ADDRESSES | ROUTES) as sock:
                 while self._tunnel is not None:
                     await trio.lowlevel.wait_readable(sock)
                     # A try that fails causes notices itself: the next one waits for its time.
                     if tells_of_loss(sock, Naming().nat_tunnel_link) and not self.fault:
                         await trio.sleep(SETTLE)
-                        self._bell.ring()
+                        self._notifier.ring()
                         await trio.sleep(NOTICE_SECONDS)
             await trio.sleep(LOOK)
 
     async def _keep(self) -> None:
         while True:
-            rung = self._bell.rung
+            since = self._notifier.rung
             await self._store()
             await self._reconcile_device()
             await self._greet()
@@ -224,7 +224,7 @@ class NatTunnel:
                 self.is_stranded = False
                 self.dial_again()
             with trio.move_on_after(LOOK if self._tunnel or self.is_stranded else math.inf):
-                await self._bell.wait_beyond(rung)
+                await self._notifier.wait_beyond(since)
 
     async def _greet(self) -> None:
         """Hold the way open. WireGuard's own signs of life do that, too, but need no answer.

@@ -66,7 +66,7 @@ class Reservations:
         self._places: set[Place] = set()
         self._sockets: dict[Place, trio.socket.SocketType] = {}
         self._inodes: dict[Place, int] = {}
-        self._bell = Notifier()
+        self._notifier = Notifier()
 
     def inodes(self) -> frozenset[int]:
         """Return by which our sockets are known in the kernel's tables."""
@@ -90,7 +90,7 @@ class Reservations:
                 logger.debug("port not reserved port=%d reason=%s", place.port, exc)
             else:
                 self._inodes[place] = os.fstat(sock.fileno()).st_ino
-        self._bell.ring()
+        self._notifier.ring()
 
     async def run(self) -> None:
         """Turn away whoever comes while the rules are missing, until cancelled."""
@@ -101,7 +101,7 @@ class Reservations:
                 for listener in listeners - served:
                     nursery.start_soon(_turn_away, listener)
                 served = listeners
-                await self._bell.wait()
+                await self._notifier.wait()
 
 
 def _bind(place: Place) -> trio.socket.SocketType:

@@ -524,7 +524,7 @@ class ContainerTable:
     async def _remove_left_over(self) -> None:
         """Remove containers whose removal failed, once their processes no longer hang."""
         while True:
-            rung = self.left_over.rung
+            since = self.left_over.rung
             found = [
                 (container_id, record)
                 for container_id, record in self.records.items()
@@ -537,7 +537,7 @@ class ContainerTable:
                             if self.has(record):
                                 await self.sweep(container_id)
             with trio.move_on_after(LOOK_AGAIN if found else math.inf):
-                await self.left_over.wait_beyond(rung)
+                await self.left_over.wait_beyond(since)
 
     async def execute(
         self, container_id: str, steps: Iterable[HostStep], *, first: ContainerState | None = None

@@ -79,7 +79,7 @@ async def started(folder: Path, patch: pytest.MonkeyPatch) -> AsyncIterator[Star
         state_dir=folder,
         boundary=host.boundary,
     )
-    patch.setattr(own.surroundings, "run", trio.sleep_forever)
+    patch.setattr(own.observer, "run", trio.sleep_forever)
     unused = "facts connect dial_sync distance reach assigned welcomed hear_time"
     parts: dict[str, Any] = {name: Mock() for name in unused.split()}
     parts |= {

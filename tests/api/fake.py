@@ -208,7 +208,7 @@ def engine_of(folder: Path, supervisor: Any, images: ImageStore) -> Engine:
         encryption_fault="",
         wait_assigned=trio.lowlevel.checkpoint,
         path_of=str,
-        surroundings=HostObserver(gateway, folder),
+        observer=HostObserver(gateway, folder),
         local=NOTHING_LOCAL,
         set_local=lambda *_: None,
         set_configs=lambda *_: None,

@@ -197,7 +197,7 @@ def test_what_is_not_json_is_a_value_error(text: str) -> None:
         ("mkdir a; cd a; rmdir ../a; swarmlet stack config -c /c.yml", 1, "has been removed"),
     ],
 )
-def test_odd_surroundings_cause_no_traceback(
+def test_odd_environments_cause_no_traceback(
     tmp_path: Path, line: str, code: int, said: str
 ) -> None:
     stack = "services: {a: {image: b, environment: [A=ü€]}}"

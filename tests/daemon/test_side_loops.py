@@ -70,7 +70,7 @@ async def test_a_loop_begins_again_until_it_returns(
     assert (loop.call_count, trio.current_time(), tracebacks(caplog)) == (3, 2 * LOOP_PAUSE, 1)
 
 
-@pytest.mark.parametrize("side", ["surroundings", "_encryption", "nat_tunnel", "_paths"])
+@pytest.mark.parametrize("side", ["observer", "_encryption", "nat_tunnel", "_paths"])
 async def test_loops_of_the_network(
     autojump_clock: MockClock,
     side: str,
@@ -171,7 +171,7 @@ async def test_following_the_address(
 ) -> None:
     node = Mock(boundary=boundary, manager=None, _serve_when_possible=idle, _follow_address=broken)
     monkeypatch.setattr("swarmlet.daemon.node.run_components", idle)
-    node._see_to_log = AsyncMock()
+    node._prepare_log = AsyncMock()
     node.renewer = node._roots = node.agent = node.calls = Mock(run=idle)
     await for_a_while(lambda: Node.run(node, must_listen=False))
     assert broken.call_count == 3

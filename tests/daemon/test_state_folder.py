@@ -14,7 +14,7 @@ from raft import boot, disk, snapshots, wal
 from swarmlet.daemon import preflight
 from swarmlet.daemon.config import was_in_cluster
 from swarmlet.daemon.main import make_private
-from swarmlet.daemon.raftlog import see_to_log
+from swarmlet.daemon.raftlog import prepare_log
 from swarmlet.identity import Role
 from swarmlet.runtime.pids import start_ticks
 
@@ -73,6 +73,6 @@ async def test_a_log_on_another_disk_goes_and_the_way_there_stays(tmp_path: Path
     for name in (*drafted, *(name + disk.DRAFT_SUFFIX for name in drafted), *others):
         (tmp_path / "raft" / name).touch()
     assert was_in_cluster(tmp_path)
-    await see_to_log(tmp_path, Mock(), Mock(role=Role.WORKER), ())
+    await prepare_log(tmp_path, Mock(), Mock(role=Role.WORKER), ())
     assert os.listdir(tmp_path / "raft") == ["lost+found"]
     assert not was_in_cluster(tmp_path)

@@ -294,7 +294,7 @@ async def test_what_was_stopped_and_came_back_at_a_boot_is_restarted_again(engin
     await engine.start(container)
     await engine.stop(container, grace=0)
     container.stage = Stage.FOUND  # as the next daemon has it
-    container.bell.ring()
+    container.notifier.ring()
     await container.wait_until(lambda: container.stage is Stage.RUNNING)
     exits = container.exits
     await engine.supervisor.kill(container.id, "SIGKILL")

@@ -57,7 +57,7 @@ def engine(tmp_path: Path) -> Engine:
     engine.network.turns = Mock(take=nullcontext)
     engine.network.wait_attached = engine.network.wait_open = AsyncMock()
     engine.network.gateway_address_of = lambda _: None
-    engine.network.surroundings.programs_now = list
+    engine.network.observer.programs_now = list
     engine.starter.store = AsyncMock()
     return cast(Engine, engine)
 

@@ -33,7 +33,7 @@ from tests.network.test_lans import TOPOLOGY
 def table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> nettable.NetworkTable:
     monkeypatch.setattr(nettable, "knows", lambda _: True)
     monkeypatch.setattr(interfaces, "vlan_of", lambda _: 0)
-    host = Mock(gateway=TOPOLOGY.gateway, assignment=Assignment(), surroundings=AsyncMock())
+    host = Mock(gateway=TOPOLOGY.gateway, assignment=Assignment(), observer=AsyncMock())
     return nettable.NetworkTable(tmp_path / "networks", host, tuple, Mock(), random.Random(0), ())
 
 
@@ -124,12 +124,12 @@ async def test_the_ingress_network_keeps_clear_of_a_nodes_bridges(
     table: nettable.NetworkTable, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(HostObserver, "look_at_networks", AsyncMock())
-    table._host.surroundings = HostObserver(TOPOLOGY.gateway, tmp_path)
+    table._host.observer = HostObserver(TOPOLOGY.gateway, tmp_path)
     yard = await table.create("yard", subnet="10.128.0.0/24", labels={}, options={})
     world, joined_later = World(1), World(1)
     ingress = joined_later.add_network("ingress", ingress=True)
     (node,) = world.state.nodes
-    world.hosts[node] = joined_later.hosts[node] = await table._host.surroundings.look()
+    world.hosts[node] = joined_later.hosts[node] = await table._host.observer.look()
     assert address_faults(joined_later.view, ingress)
     with pytest.raises(SpecError, match="a bridge network"):
         world.add_network("ingress", ingress=True, subnet=yard.subnet)

@@ -38,22 +38,22 @@ class Host:
     def __init__(self) -> None:
         self.node = NodeId("a")
         self.assignment = Assignment()
-        self.bell = Notifier()
+        self.notifier = Notifier()
         self.refusals: list[Exception] = []
         self.asked: list[str] = []
 
     @property
-    def wished(self) -> int:
-        return self.bell.rung
+    def generation(self) -> int:
+        return self.notifier.rung
 
-    async def wait_wished(self, beyond: int) -> None:
-        await self.bell.wait_beyond(beyond)
+    async def wait_requested(self, beyond: int) -> None:
+        await self.notifier.wait_beyond(beyond)
 
     def poke(self) -> None:
-        self.bell.ring()
+        self.notifier.ring()
 
     async def wait_open(self) -> None:
-        await self.bell.wait_beyond(0)
+        await self.notifier.wait_beyond(0)
 
     async def wait_endpoint(self, id_: str, mac: str) -> EndpointView:
         found = self.assignment.standalone_endpoints[id_]
@@ -74,7 +74,7 @@ class Host:
         )
         items = {ItemKey(Kind.ENDPOINT, id_): pack(replace(view, **changes)) for id_ in endpoints}
         self.assignment = replace(load(1, 1, items), remembered=False)
-        self.bell.ring()
+        self.notifier.ring()
 
     async def find_network(self, reference: str) -> Attachment:
         raise NoSuch("network", reference)

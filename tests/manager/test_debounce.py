@@ -13,13 +13,13 @@ from tests.manager.world import World
 
 
 async def waits_of_passes(changes: int, *, every: float, work: float) -> list[float]:
-    bell, waits, seen = Notifier(), [], 0
-    debounce = Debounce(lambda: bell.rung)
+    notifier, waits, seen = Notifier(), [], 0
+    debounce = Debounce(lambda: notifier.rung)
 
     async def change() -> None:
         for _ in range(changes):
             await trio.sleep(every)
-            bell.ring()
+            notifier.ring()
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(change)
@@ -27,11 +27,11 @@ async def waits_of_passes(changes: int, *, every: float, work: float) -> list[fl
             began = trio.current_time()
             await trio.sleep(work)
             ended = trio.current_time()
-            await bell.wait_beyond(seen)
+            await notifier.wait_beyond(seen)
             woken = trio.current_time()
             await debounce.wait(began, ended)
             waits.append(round(trio.current_time() - woken, 6))
-            seen = bell.rung
+            seen = notifier.rung
     return waits
 
 

@@ -77,7 +77,7 @@ async def slow_host(
         state_dir=folder,
         boundary=NO_FILES,
     )
-    patch.setattr(host.surroundings, "run", trio.sleep_forever)
+    patch.setattr(host.observer, "run", trio.sleep_forever)
     async with trio.open_nursery() as nursery:
         await nursery.start(host.run)
         host.join(NodeId(own), lambda: "10.0.0.1", lambda: None)

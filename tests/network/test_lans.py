@@ -155,7 +155,7 @@ async def test_ipvlan_of_one_host_has_the_mode_that_was_asked_for(
 ):
     monkeypatch.setattr(nettable, "knows", lambda _: True)
     monkeypatch.setattr(interfaces, "vlan_of", lambda _: 0)
-    host = Mock(gateway=TOPOLOGY.gateway, assignment=Assignment(), surroundings=AsyncMock())
+    host = Mock(gateway=TOPOLOGY.gateway, assignment=Assignment(), observer=AsyncMock())
     table = nettable.NetworkTable(tmp_path / "networks", host, tuple, Mock(), random.Random(0), ())
     asked = read_local_network(body)
     assert asked is not None
@@ -172,7 +172,7 @@ async def test_ipvlan_of_one_host_has_the_mode_that_was_asked_for(
 async def test_a_vlan_that_was_made_for_one_network_stays_for_the_next(tmp_path, monkeypatch):
     monkeypatch.setattr(nettable, "knows", lambda _: True)
     monkeypatch.setattr(interfaces, "vlan_of", Mock(side_effect=[50, 0]))  # it is there by then
-    host = Mock(gateway=TOPOLOGY.gateway, assignment=Assignment(), surroundings=AsyncMock())
+    host = Mock(gateway=TOPOLOGY.gateway, assignment=Assignment(), observer=AsyncMock())
     table = nettable.NetworkTable(tmp_path / "networks", host, tuple, Mock(), random.Random(0), ())
     for name, subnet in (("a", "192.168.5.0/24"), ("b", "192.168.6.0/24")):
         options = {"parent": "eth0.50"}

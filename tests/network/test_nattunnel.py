@@ -32,9 +32,9 @@ async def main():
         nursery.start_soon(end.run)
         await made.wait()
         for harm in "route flush", "address flush", "link set down", "link delete":
-            rung = made.rung
+            since = made.rung
             await trio.run_process(["ip", *harm.split(), "dev", "swl-detour"])
-            await made.wait_beyond(rung)
+            await made.wait_beyond(since)
         nursery.cancel_scope.cancel()
 
 trio.run(main)
@@ -63,9 +63,9 @@ async def main():
         nursery.start_soon(own.run)
         await made.wait()
         for harm in "route flush", "link delete":
-            rung, command = made.rung, f"ip {harm} dev swl-wg0"
+            since, command = made.rung, f"ip {harm} dev swl-wg0"
             await trio.run_process(["nsenter", f"--net={path}", *command.split()])
-            await made.wait_beyond(rung)
+            await made.wait_beyond(since)
         nursery.cancel_scope.cancel()
     netns.remove(path)
 

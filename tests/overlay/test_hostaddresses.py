@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from overlay import netns
-from overlay.hostaddresses import PUBLIC_ROUTES_MAX, HostPrefix, read_surroundings
+from overlay.hostaddresses import PUBLIC_ROUTES_MAX, HostPrefix, read_host_prefixes
 from overlay.naming import Naming
 from swarmlet.daemon.config import GATEWAY_SUBNET, Settings
 from swarmlet.daemon.gatewaysubnet import settle_gateway
@@ -57,7 +57,7 @@ def test_cards_routes_and_vpns_count_and_what_leads_everywhere_does_not() -> Non
         "route add 0.0.0.0/1 dev tun0",
         *card("swl-gw", "172.31.192.1/20"),
         "link set swl-gw alias swl:x",
-        look=lambda: read_surroundings(Naming()),
+        look=lambda: read_host_prefixes(Naming()),
     )
     assert found == {
         HostPrefix(ip_network("172.19.0.0/16"), "lan0"),
@@ -108,10 +108,10 @@ def test_the_leader_hears_of_lan_and_vpn_among_a_thousand_routes(tmp_path, monke
         *(f"route add blackhole {1 + n // 256}.{n % 256}.0.0/16" for n in range(1000)),
         *(f"route add 10.8.0.{n} dev lan0" for n in range(250)),
         *(f"route add {subnet} via 192.168.1.1" for subnet in far),
-        look=lambda: read_surroundings(Naming()),
+        look=lambda: read_host_prefixes(Naming()),
     )
     assert sum(one.subnet.is_global for one in found) == PUBLIC_ROUTES_MAX
-    monkeypatch.setattr("swarmlet.network.host.read_surroundings", lambda _: found)
+    monkeypatch.setattr("swarmlet.network.host.read_host_prefixes", lambda _: found)
     view = trio.run(HostObserver(ip_network(GATEWAY_SUBNET), tmp_path).look)
     assert {one.subnet for one in view.surroundings} > {"192.168.1.0/24", GATEWAY_SUBNET, *far}
 
@@ -121,15 +121,15 @@ def test_private_routes_have_a_bound_that_spares_the_own_lan(monkeypatch) -> Non
     found = in_new_host(
         *card("lan0", "192.168.1.5/24"),
         *(f"route add 10.{n}.0.0/16 via 192.168.1.1" for n in range(20)),
-        look=lambda: read_surroundings(Naming()),
+        look=lambda: read_host_prefixes(Naming()),
     )
     assert len(found) == 5 + 1
     assert ip_network("192.168.1.0/24") in {one.subnet for one in found}
 
 
 def test_a_look_reads_the_links_only_after_a_change(tmp_path: Path, monkeypatch) -> None:
-    reads = Mock(wraps=read_surroundings)
-    monkeypatch.setattr("swarmlet.network.host.read_surroundings", reads)
+    reads = Mock(wraps=read_host_prefixes)
+    monkeypatch.setattr("swarmlet.network.host.read_host_prefixes", reads)
     monkeypatch.setattr("swarmlet.network.host.LOOKS", 600)
     # Trio's threads are kept for all tests, and are in the machine's namespace.
     monkeypatch.setattr(trio.to_thread, "run_sync", AsyncMock(side_effect=lambda f, *a: f(*a)))

@@ -129,7 +129,7 @@ class Queue:
         self._slots: dict[str, str] = {}  # the function of each call that holds a slot
         self._callback_bytes = 0
         self._odd: set[str] = set()  # configs that are not calls
-        self._bell = trio.Event()
+        self._notifier = trio.Event()
 
     async def add(self, call: Waiting) -> str:
         """Keep *call*, and return its id. Raises CallFailed, ClientError."""
@@ -160,8 +160,8 @@ class Queue:
             raise CallFailed(429, text)
 
     def _ring(self) -> None:
-        self._bell.set()
-        self._bell = trio.Event()
+        self._notifier.set()
+        self._notifier = trio.Event()
 
     async def work(self) -> None:
         """Make the calls that are due, until cancelled."""
@@ -183,7 +183,7 @@ class Queue:
                         nursery.start_soon(self._make, config, entry)
                 pauses = [entry.due - now for entry in self._entries.values() if entry.due > now]
                 with trio.move_on_after(min([LOOK_SECONDS, *pauses])):
-                    await self._bell.wait()
+                    await self._notifier.wait()
 
     async def _look(self) -> None:
         """Learn which calls all gateways have taken in, and remove leases that have no call."""

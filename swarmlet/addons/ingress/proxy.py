@@ -198,12 +198,12 @@ class Ingress:
             exchange.refuse(503, why)
             return
         exchange.waits_until = min(exchange.waits_until, monotonic() + RETRY_SECONDS)
-        rung = self.feed.changed.rung
+        since = self.feed.changed.rung
 
         async def wait(_: Waiter) -> None:
             try:
                 with trio.move_on_after(RETRY_PAUSE):
-                    await self.feed.changed.wait_beyond(rung)
+                    await self.feed.changed.wait_beyond(since)
             finally:
                 self.room.leave(service)
             if not exchange.is_over:

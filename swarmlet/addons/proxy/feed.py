@@ -186,7 +186,7 @@ class Feed:
     async def _confirm(self, stream: RawStream) -> None:
         told, counted = None, dict[str, list[float]]()
         while True:
-            rung, now = self._news.rung, trio.current_time()
+            since, now = self._news.rung, trio.current_time()
             self._draining = [
                 (version, until, backends)
                 for version, until, backends in self._draining
@@ -198,7 +198,7 @@ class Feed:
             if not self._draining:
                 counted = await self._tell_counts(stream, counted)
             with trio.move_on_after(0.02 if self._draining else COUNTS_SECONDS):
-                await self._news.wait_beyond(rung)
+                await self._news.wait_beyond(since)
 
     async def _tell_counts(
         self, stream: RawStream, before: Mapping[str, list[float]]

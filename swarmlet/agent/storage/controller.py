@@ -49,7 +49,7 @@ TOGETHER_SECONDS, LEADER_SECONDS, DROP_SECONDS = 1.0, 3.0, 2.0
 
 
 class StorageController:
-    """*changed* rings for each new assignment. *report* has the leader told what has changed."""
+    """*changed* is called for each new assignment. *report* has the leader told what has changed."""
 
     def __init__(
         self,
@@ -215,13 +215,13 @@ class StorageController:
     async def _tidy_forever(self) -> None:
         done: object = None
         while True:
-            rung = self._changed.rung
+            since = self._changed.rung
             # Most news change none of these, and then no file is looked at.
             inputs = (self._table.by_id, self._assignment().hold, self._assignment().remembered)
             is_done = inputs == done or await self._tidy()
             done = inputs if is_done else None
             with trio.move_on_after(float("inf") if is_done else TIDY_AGAIN):
-                await self._changed.wait_beyond(rung)
+                await self._changed.wait_beyond(since)
 
     async def _tidy(self) -> bool:
         """Return False if something has to wait."""

@@ -43,7 +43,7 @@ KEPT = "volume/"
 
 
 class Writer:
-    """*disk* is what an earlier daemon has left. *changed* rings for any news of the volume."""
+    """*disk* is what an earlier daemon has left. *changed* is called for any news of the volume."""
 
     def __init__(
         self,
@@ -116,9 +116,9 @@ class Writer:
         if not self._is_closing:
             self._table.note(self._id, state)
 
-    async def _wait(self, seconds: float = LOOK_EVERY, rung: int | None = None) -> None:
+    async def _wait(self, seconds: float = LOOK_EVERY, since: int | None = None) -> None:
         with trio.move_on_after(seconds):
-            await self._changed.wait_beyond(self._changed.rung if rung is None else rung)
+            await self._changed.wait_beyond(self._changed.rung if since is None else since)
 
     def _obstacle(self, epoch: int) -> Obstacle | None:
         """Return why the storage process would not complete a flush now."""
@@ -199,7 +199,7 @@ class Writer:
         looked_at, trimmed_at, grow_at = -math.inf, trio.current_time(), math.inf
         tried, written = 0, None  # the size of the last growth
         while record := self._record():
-            rung, now = self._changed.rung, trio.current_time()
+            since, now = self._changed.rung, trio.current_time()
             if self._is_closing or record.next_writer:
                 if not self._is_in_use():
                     self._note(Obstacle("is being mounted", is_brief=True))
@@ -222,7 +222,7 @@ class Writer:
                 tried = status.size
                 grow_at = math.inf if await self._grow(disk, tried) else now + RETRY_LATE
             await self._wait(
-                LOOK_AT_USERS if self._name != record.name and not clash else LOOK_EVERY, rung
+                LOOK_AT_USERS if self._name != record.name and not clash else LOOK_EVERY, since
             )
         await trio.sleep_forever()  # _watch() says why
 

@@ -117,7 +117,7 @@ async def _create(call: Call) -> list[str]:
     spec = read_network_spec(await call.request.body.json())
     if spec.ingress and spec.attachable:
         raise ApiError(400, "the ingress network cannot be attachable; leave out one of the two")
-    call.control.see_own_host(await call.node.engine.network.surroundings.look())
+    call.control.see_own_host(await call.node.engine.network.observer.look())
     await call.control.create_network(spec)
     return without_effect(spec)
 

@@ -150,7 +150,7 @@ async def create_service(call: Call) -> Sequence[str]:
     new_volumes = await check_replicated(call, spec, warnings)
     data = await check_data(call, spec, warnings)
     control = call.control
-    control.see_own_host(await call.node.engine.network.surroundings.look())
+    control.see_own_host(await call.node.engine.network.observer.look())
     await control.create_service(
         _in_range(spec),
         registry_auth=_registry_auth(call),

@@ -23,13 +23,13 @@ LISTENER_SECONDS = 10.0
 class Projects:
     def __init__(self) -> None:
         self._filters: list[Collection[str]] = []
-        self._bell = Notifier()
+        self._notifier = Notifier()
 
     @contextmanager
     def listening(self, labels: Collection[str]) -> Iterator[None]:
         """A client gets events meanwhile; *labels* are its filter, each as KEY=VALUE."""
         self._filters.append(labels)
-        self._bell.ring()
+        self._notifier.ring()
         try:
             yield
         finally:
@@ -43,4 +43,4 @@ class Projects:
         wanted = f"{PROJECT}={labels.get(PROJECT)}"
         with trio.move_on_after(LISTENER_SECONDS):
             while not any(wanted in asked for asked in self._filters):
-                await self._bell.wait()
+                await self._notifier.wait()

@@ -76,7 +76,7 @@ async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
     lost = tuple(lost_addresses(assignment, records, asked["network"], why))  # of the same moment
     checked = await check(node.engine.network, asked["network"], records, attached)
     checked = replace(checked, faults=(*lost, *checked.faults))
-    if checked.faults and node.engine.network.surroundings.view.lacks_address:
+    if checked.faults and node.engine.network.observer.view.lacks_address:
         # Nothing from other hosts arrives then, and each way would blame a firewall.
         cause = Fault("", "this host", "underlay", advice_for_lost(node.status.address))
         checked = replace(checked, faults=(cause,))

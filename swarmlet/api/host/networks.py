@@ -109,7 +109,7 @@ async def list_networks(call: Call) -> Answer:
 
 async def _look_around(node: LocalNode) -> None:
     """Notice a new network interface; a host without containers checks at no other time."""
-    host = await node.engine.network.surroundings.look()
+    host = await node.engine.network.observer.look()
     if node.control is not None:
         node.control.see_own_host(host)
 

@@ -219,7 +219,7 @@ async def info(call: Call) -> Answer:
     document["DiscoveredDevices"] = [{"Source": "cdi", "ID": name} for name in names]
     disk = await trio.to_thread.run_sync(disk_fault, here.state_dir)
     faults = [f"the disk of {here.state_dir} is {disk}: {advice_for(disk)}"] if disk else []
-    if node.engine.network.surroundings.view.lacks_address and here.in_swarm:
+    if node.engine.network.observer.view.lacks_address and here.in_swarm:
         faults.append(advice_for_lost(here.address))
     faults += filter(None, (node.engine.network.encryption_fault,))
     faults += filter(None, (here.registry_fault, node.engine.networks.damage))
@@ -285,7 +285,7 @@ async def encryption(call: Call) -> Answer:
     network = call.node.engine.network
     with trio.move_on_after(SUMMARY_SECONDS):  # `init` and `join` ask at once
         await network.wait_assigned()
-    network.surroundings.look_at_ports()
+    network.observer.look_at_ports()
     return json_response({"Ports": list(network.tunnel_ports), "Error": network.encryption_fault})
 
 

@@ -135,7 +135,7 @@ class Solving:
     result: str = ""  # which of them
     failure: Status | None = None
     steps: Backlog = field(default_factory=Backlog)
-    bell: Notifier = field(default_factory=Notifier)
+    notifier: Notifier = field(default_factory=Notifier)
     is_over: bool = False
     is_followed: bool = False
 
@@ -146,23 +146,23 @@ class Solving:
 
     def tell(self, message: Any) -> None:
         self.steps.add(message)
-        self.bell.ring()
+        self.notifier.ring()
 
     def end(self) -> None:
         self.is_over = True
         self.known.set()  # nothing waits for it any longer
-        self.bell.ring()
+        self.notifier.ring()
 
     async def follow(self, send: Callable[[bytes], Awaitable[None]]) -> None:
         """Give *send* each StatusResponse, until the build is over."""
         self.is_followed = True
         while True:
-            rung = self.bell.rung
+            since = self.notifier.rung
             while self.steps:
                 await send(self.steps.take())
             if self.is_over:
                 return
-            await self.bell.wait_beyond(rung)
+            await self.notifier.wait_beyond(since)
 
 
 #: Is told the id and the names of each image that stays in the store.

@@ -196,7 +196,7 @@ class Overlays:
     async def run(self, reconnect: Reconnect, readdress: Readdress) -> None:
         """Until cancelled: give back what could not be at once, and get back what was lost."""
         while True:
-            generation = self._host.wished
+            generation = self._host.generation
             is_done = True
             for id_ in list(self._unneeded()):
                 # Not while it is being started again.
@@ -216,7 +216,7 @@ class Overlays:
                 self._refused.clear()
             self._left &= self._host.assignment.standalone_endpoints.keys()
             with trio.move_on_after(float("inf") if is_done else RETRY):
-                await self._host.wait_wished(generation)
+                await self._host.wait_requested(generation)
             await trio.sleep(min(REST_EACH * len(self._told), REST_MAX))
 
     def _lost_by(self, record: ContainerRecord) -> list[Attachment]:

@@ -183,7 +183,7 @@ class Sandboxes:
         kept = {(port.protocol, port.port) for port in had}
         of_swarm = assigned_ports(self._host.assignment, self._host.attached, kept)
         uses += (Use(protocol, "", port, user) for protocol, port, user in of_swarm)
-        uses += uses_of_programs(self._host.surroundings.programs_now())
+        uses += uses_of_programs(self._host.observer.programs_now())
         coming = [one.record for one in self._table.values() if one.stage in COMING]
         requested = [
             use for other in coming if other.id != record.id for use in ports.requested_ports(other)
@@ -299,11 +299,11 @@ class Sandboxes:
         """Have the containers that share its namespaces, or may wait for it, check their ties."""
         for other in self._table.sharing():
             if other.record.config.is_partner_of(container.id):
-                other.bell.ring()
+                other.notifier.ring()
         waiting = Stage.WAITING
         for other in self._table.values():
             if other.stage is waiting and other.record.config.links:
-                other.bell.ring()
+                other.notifier.ring()
 
 
 def _is_cut(container: Container, other: Container, kind: str) -> bool:

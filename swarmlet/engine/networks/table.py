@@ -228,7 +228,7 @@ class NetworkTable:
     def _show(self) -> None:
         self._host.set_configs({name: config.document for name, config in self.configs.items()})
         bridges = [one for one in self.table.values() if one.is_routed_here]
-        self._host.surroundings.bridges = frozenset(taken_by(bridges, ()))
+        self._host.observer.bridges = frozenset(taken_by(bridges, ()))
 
     async def _keep(
         self,
@@ -338,7 +338,7 @@ class NetworkTable:
         async with self._changing:
             self._check_name(name)
             id_ = new_network_id(self._rng)
-            await self._host.surroundings.look_at_networks()
+            await self._host.observer.look_at_networks()
             named = interfaces.Named() if is_lan else await self._named(options, id_, subnet)
             is_lan |= bool(named.host_bridge) and not named.gives_address
             asked = Pool(subnet, gateway, ip_range)
@@ -391,7 +391,7 @@ class NetworkTable:
         return network
 
     async def _named(self, options: Mapping[str, str], id_: str, subnet: str) -> interfaces.Named:
-        others, of_host = list(self.table.values()), self._host.surroundings.networks
+        others, of_host = list(self.table.values()), self._host.observer.networks
         return await trio.to_thread.run_sync(
             interfaces.named_by, options, id_, subnet, others, of_host
         )
@@ -428,18 +428,18 @@ class NetworkTable:
     def _subnet(self, asked: str, beside: Mapping[IPNetwork, str], *, is_lan: bool) -> IPNetwork:
         """Of a LAN they are the addresses that the host and others have there."""
         taken = {**beside, self._host.gateway: DEFAULT_NETWORK}
-        surroundings = self._host.surroundings
+        observer = self._host.observer
         size = size_in(asked) if ":" not in asked else 0
         if not asked or size:
             sized = [(pool, size or n) for pool, n in self.pools if pool.prefixlen <= (size or n)]
             try:
                 return nets.choose_subnet(
-                    sized, [*taken, *(one.subnet for one in surroundings.networks)]
+                    sized, [*taken, *(one.subnet for one in observer.networks)]
                 )
             except Taken as exc:
                 raise Conflict(str(exc)) from exc
         subnet = subnet_beside(asked, taken)
-        for one in surroundings.networks:
+        for one in observer.networks:
             if not is_lan and hides(subnet, one.subnet, is_link=one.is_link):
                 raise Forbidden(
                     f"Pool overlaps with other one on this address space: {asked} and {one}, which "
@@ -451,7 +451,7 @@ class NetworkTable:
         """Return what this host uses of each network's addresses: it may have new interfaces."""
         # The managers do not know of a host's bridges when they give an overlay its subnets.
         overlays = (HostPrefix(one, f"network {name}") for one, name in self._of_swarm().items())
-        used = BySubnet((*self._host.surroundings.networks, *overlays))
+        used = BySubnet((*self._host.observer.networks, *overlays))
         return {reference: self._faults_of(reference, used) for reference in references}
 
     def _faults_of(self, reference: str, used: BySubnet[HostPrefix]) -> list[str]:

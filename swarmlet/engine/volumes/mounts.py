@@ -152,7 +152,7 @@ async def wait_for_replicated(
     table, obstacle, told = volumes.replicated, None, ""
     with trio.move_on_after(math.inf if tell else MOUNTING_SECONDS):
         while True:
-            rung = table.changed.rung
+            since = table.changed.rung
             id_, is_local = await trio.to_thread.run_sync(volumes.look_up, name)
             if is_local or not (id_ or is_due or name in table.by_name):
                 return False
@@ -169,7 +169,7 @@ async def wait_for_replicated(
             if tell is not None and obstacle.text != told:
                 tell(f"waiting: {(told := obstacle.text)}")
             with trio.move_on_after(math.inf if name in table.by_name else LOOK_EVERY):
-                await table.changed.wait_beyond(rung)
+                await table.changed.wait_beyond(since)
     raise BadVolume(obstacle.text if obstacle else f"volume {name} is not mounted")
 
 
@@ -319,13 +319,13 @@ async def unmount_idle(volumes: Volumes, supervisor: Supervisor, left: Notifier)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch)
         while True:
-            rung = left.rung
+            since = left.rung
             # Few hosts have such volumes: without one the containers need not be searched.
             idle = volumes.idle(all_in_use(supervisor, volumes)) if volumes.idle(()) else {}
             for name, uses in idle.items():
                 if not volumes.is_busy(name):
                     nursery.start_soon(unmount, name, uses)
-            await left.wait_beyond(rung)
+            await left.wait_beyond(since)
 
 
 def volumes_of(record: ContainerRecord) -> list[str]:

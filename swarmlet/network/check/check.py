@@ -69,7 +69,7 @@ async def notes_on_ipv6(
     ingress = topology.ingress
     if not (ingress and any(n.id == ingress.network and n.subnet_ipv6 for n in networks)):
         return []
-    if overlap := host.surroundings.overlap:
+    if overlap := host.observer.overlap:
         return [
             f"IPv6 clients are proxied: the ingress network overlaps this host's {overlap}; "
             "make it again with another subnet"

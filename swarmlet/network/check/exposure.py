@@ -72,7 +72,7 @@ async def exposed(host: HostNetwork, records: Iterable[ContainerRecord]) -> list
     running = (record for record in records if record.id in reached)
     asked = *_of_services(host, reached, has), *_of_containers(running, has)
     published = {one for one in asked if not _is_loopback(one.address)}
-    around = host.surroundings
+    around = host.observer
     programs = await trio.to_thread.run_sync(_programs, around.own_sockets(), around.listeners)
     ports = _beside_programs(published, programs, dict(_of_swarm(host)))
     return sorted({*ports, *_on_lans(host, records), *_by_routes(host, records)})

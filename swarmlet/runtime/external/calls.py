@@ -91,7 +91,7 @@ def create(
         NewSession(host.keyrings),
         rootfs.stdio(spec, place),
         SetOomScore(spec.process.oom_score_adj),  # a runtime passes its own on, the daemon's
-        *_surroundings(host, slaves=any(m.propagation == "slave" for m in spec.mounts)),
+        *_host_steps(host, slaves=any(m.propagation == "slave" for m in spec.mounts)),
     ]
     if spec.shm_of:
         birth.append(PlaceTree("shm", "/dev/shm"))  # from where config.json binds it
@@ -136,7 +136,7 @@ def exec_(
     """Return birth and launch of the call that runs *process* in the container of *pid*."""
     name = f"process-{exec_id}.json"
     document, root = process_of(process, host), f"/proc/{pid}/root"
-    birth: list[BirthStep] = [NewSession(host.keyrings), *_surroundings(host)]
+    birth: list[BirthStep] = [NewSession(host.keyrings), *_host_steps(host)]
     birth.append(SetOomScore(process.oom_score_adj))
     if not process.stdin and not process.terminal:
         # A call is outside of the container, where /dev/null is the host's.
@@ -151,11 +151,11 @@ def plain(
     program: str, host: Host, place: Place, words: Sequence[str]
 ) -> tuple[list[BirthStep], list[LaunchStep]]:
     """Return birth and launch of a call that makes no process: start, kill, delete."""
-    birth: list[BirthStep] = [NewSession(host.keyrings), *_surroundings(host), TakeStdio()]
+    birth: list[BirthStep] = [NewSession(host.keyrings), *_host_steps(host), TakeStdio()]
     return birth, _launch(program, place, words)
 
 
-def _surroundings(host: Host, *, slaves: bool = False) -> list[BirthStep]:
+def _host_steps(host: Host, *, slaves: bool = False) -> list[BirthStep]:
     """Let nothing that is mounted from here on reach the host, and show one kind of cgroups."""
     cut = linux.MS_SLAVE if slaves else linux.MS_PRIVATE
     steps: list[BirthStep] = [SetPropagation(linux.MS_REC | cut)]

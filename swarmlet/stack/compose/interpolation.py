@@ -212,7 +212,7 @@ def read_variables(
 ) -> dict[str, str]:
     """A `.env` file: `KEY=value`, quotes, comments, `export`, lines that go on within quotes.
 
-    *known* has the variables of the surroundings, which values may name, and which a key alone
+    *known* has the variables of the environment, which values may name, and which a key alone
     takes its value from. Values may also name those of *earlier* files. *incomplete* hears of
     keys whose values lose a part, and *spend* of the size of each. Raises ValueError with the line.
     """
