@@ -320,7 +320,7 @@ class Link:
         """Ask every manager, one a little after the other, until one opens a session: *_found*.
 
         So a manager that is gone without a word costs a moment and not its whole timeout: meanwhile
-        those that know no leader yet are asked again. *since*: of _dial_now, when the list was made.
+        those that know no leader yet are asked again. *since*: of _dial_now, when it was listed.
         """
         # By address: of managers that were named at the join only that is known.
         managers = {(m.address, m.port): m for m in self._managers()}

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from urllib.parse import quote
 
 from swarmlet.cli.app import App, complain, emit
 from swarmlet.cli.common import document_format_option, for_each, format_option, quiet_option
 from swarmlet.cli.declare import argument, command, pass_app
 from swarmlet.cli.output import inspect_each, show
+from swarmlet.client.waiting import looks
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 PATH = "/swarmlet/floating-ips"
 COLUMNS = (("ADDRESS", "Address"), ("STATE", "State"), ("NODE", "Node"), ("STANDBYS", "Standbys"))
-#: Seconds for the nodes to carry out a change, and between two looks whether they have.
-WAIT_SECONDS, LOOK_EVERY = 10.0, 0.1
+#: Seconds for the nodes to carry out a change.
+WAIT_SECONDS = 10.0
 
 
 def _path_of(address: str) -> str:
@@ -27,12 +27,10 @@ def _path_of(address: str) -> str:
 
 def _wait(app: App, is_done: Callable[[dict[str, Any]], bool]) -> bool:
     """Wait until *is_done* accepts the states by address; False if it does not in time."""
-    until = time.monotonic() + WAIT_SECONDS
-    while not is_done({row["Address"]: row["State"] for row in app.client.get(PATH)}):
-        if time.monotonic() >= until:
-            return False
-        time.sleep(LOOK_EVERY)  # noqa: TID251 (the command line has no event loop)
-    return True
+    return any(
+        is_done({row["Address"]: row["State"] for row in app.client.get(PATH)})
+        for _ in looks(app.client, "floating_ip", seconds=WAIT_SECONDS)
+    )
 
 
 @command(

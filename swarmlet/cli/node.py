@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 
 from swarmlet.cli.app import App, Failure, Misuse, complain, emit, progress
@@ -21,6 +20,7 @@ from swarmlet.cli.declare import Choice, Parsed, argument, command, option, pass
 from swarmlet.cli.output import facts, human_memory, inspect_each, show
 from swarmlet.cli.quorum import warn_of_quorum
 from swarmlet.client.sync import ClientError
+from swarmlet.client.waiting import looks
 from swarmlet.docker.parsing import parse_pair
 lazy from swarmlet.cli.members import human_rtt
 lazy from swarmlet.cli.service_show import show_tasks
@@ -257,9 +257,9 @@ def _warn_of_stops(app: App, node: str, name: str) -> None:
 
 
 def _tell_of_power(app: App, node: str, name: str) -> None:
-    deadline = time.monotonic() + SETTLE_SECONDS
-    while (plan := _drain_plan(app, node)) and plan["Waiting"] and time.monotonic() < deadline:
-        time.sleep(0.25)  # noqa: TID251 (the command line has nothing else to do)
+    for _ in looks(app.client, "task", "volume", seconds=SETTLE_SECONDS, every=0.25):
+        if not ((plan := _drain_plan(app, node)) and plan["Waiting"]):
+            break
     if plan and plan["CanPowerOff"]:
         progress("; ".join([f"{name} can be switched off", *plan["Warnings"]]))
     elif plan:

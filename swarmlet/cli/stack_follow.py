@@ -13,6 +13,7 @@ from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import ago, clean_texts, facts, parse_time, show, show_documents
 from swarmlet.cli.secret import read_content
 from swarmlet.cli.stack_history import path_of
+from swarmlet.client.waiting import looks
 from swarmlet.docker.logins import registry_of
 from swarmlet.docker.times import duration
 from swarmlet.files.textfiles import decode
@@ -152,7 +153,7 @@ def _text_of(path: str) -> str:
 
 def _await_first_round(app: App, stack: str) -> None:
     retries, said, has_grants = Retries(app.client), "", False
-    while True:
+    for _ in looks(app.client, "stack_revision", every=0.3):
         if status := retries.ask(lambda: _followed(app, stack)):
             follow, is_busy = status["Follow"], _is_deploying(status)
             if not (has_grants or follow.get("GrantsFrom")):
@@ -176,7 +177,6 @@ def _await_first_round(app: App, stack: str) -> None:
                 progress(said := follow["Waiting"])
             if follow["Window"] and follow["Waiting"].endswith(follow["Window"]):
                 return
-        time.sleep(0.3)  # noqa: TID251
 
 
 def _followed(app: App, stack: str) -> Any:

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from importlib import import_module
-from types import MappingProxyType
 from typing import Any, Final
 
 import msgpack
@@ -34,7 +33,7 @@ VERSION_MIN: Final = 1  #: oldest understood
 #: Messages in one datagram; swim's own bound is its bytes.
 DATAGRAM_MESSAGES_MAX: Final = 64
 
-EMPTY: Final[Mapping[int, Any]] = MappingProxyType({})
+EMPTY: Final[Mapping[int, Any]] = frozendict()
 
 
 class Kinds:

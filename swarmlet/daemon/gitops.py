@@ -9,13 +9,8 @@ from __future__ import annotations
 import base64
 import json
 import logging
-import os
-import signal
-import sys
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from subprocess import PIPE
 from typing import Any
 
 import trio
@@ -26,7 +21,8 @@ from swarmlet.manager import stacks
 from swarmlet.manager.control import Control
 from swarmlet.manager.deployments import Deployment
 from swarmlet.model import DeployState, Table
-from swarmlet.util.waiting import Stopped, run_until, wait_any
+from swarmlet.util.modules import feed_module
+from swarmlet.util.waiting import wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -63,27 +59,14 @@ class GitOps:
         while True:
             self._given = {}
             await self._next_work({})
-            if code := await self._run_process():
+            if code := await feed_module(
+                "swarmlet.addons.gitops", *self._arguments, feed=self._send_work
+            ):
                 for deployment in self._given:
                     deployment.attempt += 1
                 logger.warning("the process for stacks has failed code=%d", code)
                 self._report(f"the leader's process has ended with code {code}; see its log")
                 await trio.sleep(RESTART_SECONDS)
-
-    async def _run_process(self) -> int:
-        command = [sys.executable, "-Pm", "swarmlet.addons.gitops", *self._arguments]
-        process = await trio.lowlevel.open_process(command, stdin=PIPE, start_new_session=True)
-        assert process.stdin is not None
-        try:
-            with suppress(Stopped, trio.BrokenResourceError):
-                await run_until(partial(self._send_work, process.stdin), process.wait)
-            return await process.wait()
-        finally:
-            with suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-            with trio.CancelScope(shield=True):
-                await process.stdin.aclose()
-                await process.wait()
 
     async def _send_work(self, pipe: trio.abc.SendStream) -> None:
         work = None

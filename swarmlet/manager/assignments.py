@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
 from operator import attrgetter, is_
-from types import MappingProxyType
 from typing import Any, TypeAlias
 
 from swarmlet.cluster.session import (
@@ -218,10 +217,10 @@ class Assignments:
         holders: Mapping[str, frozenset[NodeId]],
         attempt: Attempt = straight,
         before: Assignments | None = None,
-        leaving: Mapping[TaskId, bool] = MappingProxyType({}),
+        leaving: Mapping[TaskId, bool] = frozendict(),
         by_node: TasksByNode | None = None,
-        lacks: Lacks = MappingProxyType({}),
-        pushed: Pushed = MappingProxyType({}),
+        lacks: Lacks = frozendict(),
+        pushed: Pushed = frozendict(),
     ) -> None:
         """*leaving*: tasks that are to stop; False: its node is not told yet (draining.py).
 

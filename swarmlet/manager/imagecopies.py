@@ -16,7 +16,6 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property
 from itertools import islice
-from types import MappingProxyType
 from typing import TypeAlias
 
 from swarmlet.cluster.session import ClusterView, ImageView, ItemKey, Kind
@@ -71,7 +70,7 @@ def find_holders(
     state: ClusterState,
     images: Mapping[str, str],
     holders: Mapping[str, frozenset[NodeId]],
-    lacks: Lacks = MappingProxyType({}),
+    lacks: Lacks = frozendict(),
 ) -> dict[NodeId, list[str]]:
     """Say which of *images*, names by their digests, a node shall fetch for a copy.
 

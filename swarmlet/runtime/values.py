@@ -21,7 +21,7 @@ else:
         return lambda decorator: decorator
 
 
-_REQUIRED = object()
+_REQUIRED = sentinel("_REQUIRED")
 
 
 class _Factory:

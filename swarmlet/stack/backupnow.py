@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from swarmlet.client.sync import Client, ClientError
+from swarmlet.client.waiting import looks
 from swarmlet.model.backups import REPAIRED
 
 PATH = "/swarmlet/backup/schedule"
@@ -31,8 +31,9 @@ def back_up_now(client: Client, meanwhile: Callable[[], None] = lambda: None) ->
     """Return the complete backup's `ID`, and a `Warning` or "". Raises ClientError."""
     check_schedule(client.get(PATH), None)
     request = client.post(f"{PATH}/run")["Request"]
-    while not (last := (found := client.get(PATH))["Last"]) or last["Request"] < request:
+    for _ in looks(client, "backup_schedule", every=1.0):
+        if (last := (found := client.get(PATH))["Last"]) and last["Request"] >= request:
+            break
         check_schedule(found, None)
         meanwhile()
-        time.sleep(0.5)  # noqa: TID251 (these calls block)
     return {"ID": last["ID"], "Warning": check_schedule(found, last)}

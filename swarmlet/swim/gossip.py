@@ -22,7 +22,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import field
-from types import MappingProxyType
 
 import trio
 
@@ -218,7 +217,7 @@ class Gossip:
         """All members that are known, this one included; frozen."""
         if self._members is None:
             views = {held.member: self._view(held) for held in self._core.table}
-            self._members = MappingProxyType(views)
+            self._members = frozendict(views)
         return self._members
 
     @property
@@ -340,7 +339,7 @@ class Gossip:
         states = Counter(held.state for held in self._core.table)
         counts = self._counts
         return Statistics(
-            members=MappingProxyType({state: states[state] for state in State}),
+            members=frozendict({state: states[state] for state in State}),
             health=self._core.score,
             rumours_queued=self._core.rumours,
             rumours_dropped=self._core.rumours_dropped,
@@ -352,7 +351,7 @@ class Gossip:
             bytes_received=counts["bytes_received"],
             send_errors=counts["send_errors"],
             held_back=self._core.held_back,
-            rejected=MappingProxyType(dict(self._rejected)),
+            rejected=frozendict(self._rejected),
             refusals=counts["refusals"],
             syncs=counts["syncs"],
             syncs_failed=counts["syncs_failed"],

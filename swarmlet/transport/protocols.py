@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
-from types import MappingProxyType
 
 from swarmlet.identity import NodeCertificate, Rights, Role
 from swarmlet.streams.addresses import format_address
@@ -47,7 +46,7 @@ class Rule:
     first_bytes: int = 0
 
 
-RULES: Mapping[Protocol, Rule] = MappingProxyType(
+RULES: Mapping[Protocol, Rule] = frozendict(
     {
         Protocol.RAFT: Rule(caller=Role.MANAGER, served_by=Role.MANAGER, rights=frozenset(Rights)),
         Protocol.SESSION: Rule(caller=Role.WORKER, served_by=Role.MANAGER, first_bytes=1024),

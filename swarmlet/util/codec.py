@@ -232,7 +232,7 @@ def _record_encoder(cls: type) -> Encoder:
     return encode
 
 
-_NOTHING = object()
+_NOTHING = sentinel("_NOTHING")
 
 
 def _default_of(field: dataclasses.Field[Any]) -> Any:

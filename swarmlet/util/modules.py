@@ -6,11 +6,15 @@ import math
 import os
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from functools import partial
+from subprocess import PIPE
 from typing import NamedTuple
 
 import trio
+
+from swarmlet.util.waiting import Stopped, run_until
 
 #: Seconds between SIGINT and SIGKILL. restic removes its lock from the repository in that time.
 STOP_SECONDS = 2.0
@@ -56,6 +60,28 @@ async def run_module(
             raise ModuleFailed(f"its process cannot be started: {exc.strerror}") from exc
         return Finished(done.returncode, done.stdout, done.stderr.decode(errors="replace"))
     raise ModuleFailed(f"no answer within {seconds:g} seconds")
+
+
+async def feed_module(
+    module: str, *arguments: str, feed: Callable[[trio.abc.SendStream], Awaitable[object]]
+) -> int:
+    """Return the exit code of a module to whose standard input *feed* writes while it runs.
+
+    It writes to the daemon's log. Unlike a helper process, it is killed by a cancellation.
+    """
+    command = [sys.executable, "-Pm", module, *arguments]
+    process = await trio.lowlevel.open_process(command, stdin=PIPE, start_new_session=True)
+    assert process.stdin is not None
+    try:
+        with suppress(Stopped, trio.BrokenResourceError):
+            await run_until(partial(feed, process.stdin), process.wait)
+        return await process.wait()
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        with trio.CancelScope(shield=True):
+            await process.stdin.aclose()
+            await process.wait()
 
 
 async def _stop(process: trio.Process) -> None:

@@ -49,7 +49,7 @@ TOGETHER_SECONDS, LEADER_SECONDS, DROP_SECONDS = 1.0, 3.0, 2.0
 
 
 class StorageController:
-    """*changed* is called for each new assignment. *report* has the leader told what has changed."""
+    """*changed* tells of each new assignment. *report* has the leader told what has changed."""
 
     def __init__(
         self,
