@@ -152,8 +152,8 @@ PARTS: dict[str, tuple[Story, Collection[str]]] = {
 }
 
 
-async def until_terminated(story: Story, options: argparse.Namespace, seed: int) -> bool:
-    """Return whether *story* has ended. SIGTERM cancels it, so that it undoes its faults."""
+async def until_terminated(scenario: Story, options: argparse.Namespace, seed: int) -> bool:
+    """Return whether *scenario* has ended. SIGTERM cancels it, so that it undoes its faults."""
     async with trio.open_nursery() as nursery:
 
         async def watch() -> None:
@@ -162,7 +162,7 @@ async def until_terminated(story: Story, options: argparse.Namespace, seed: int)
                 nursery.cancel_scope.cancel()
 
         nursery.start_soon(watch)
-        await story(options, seed)
+        await scenario(options, seed)
         nursery.cancel_scope.cancel()
         return True
     return False
@@ -175,8 +175,8 @@ def main() -> int:
         seed = random.SystemRandom().randrange(1 << 32)
     print(f"--seed {seed} replays the order of the faults", flush=True)
     logging.basicConfig(level=logging.WARNING)
-    story, _ = PARTS[options.what]
-    return 0 if trio.run(until_terminated, story, options, seed) else 1
+    scenario, _ = PARTS[options.what]
+    return 0 if trio.run(until_terminated, scenario, options, seed) else 1
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ from scripts.benchmarks.build import cpu_of_all
 from scripts.benchmarks.report import OURS, Report
 from scripts.benchmarks.sides import IMAGE, Side
 from tests.lab import Lab, eventually
-from tests.lab.door import Door
+from tests.lab.dialer import Dialer
 
 COLD, COLD_QUICK = 20, 5
 WARM = 200
@@ -40,7 +40,7 @@ async def measure(report: Report, side: str, *, quick: bool) -> None:
         try:
             await (bench.ours if side == OURS else bench.peer)(COLD_QUICK if quick else COLD)
         finally:
-            bench.door.close()
+            bench.dialer.close()
 
 
 class Bench:
@@ -49,7 +49,7 @@ class Bench:
         self._side = side
         self._cluster = cluster
         self._host = cluster.first
-        self.door = Door(f"/proc/{self._host.pid}/ns/net")
+        self.dialer = Dialer(f"/proc/{self._host.pid}/ns/net")
 
     async def ours(self, runs: int) -> None:
         await self._cluster.init()
@@ -127,7 +127,7 @@ class Bench:
             head += f"Authorization: Basic {login}\r\n"
         with trio.fail_after(TIMEOUT):
             try:
-                stream = await self.door.connect("127.0.0.1", PORT)
+                stream = await self.dialer.connect("127.0.0.1", PORT)
             except OSError:
                 return ""
             async with stream:

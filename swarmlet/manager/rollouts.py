@@ -25,7 +25,7 @@ WAVES_MAX: Final = 10
 SPARE_REVISIONS: Final = 3
 
 
-class Standing(enum.Enum):
+class SiteProgress(enum.Enum):
     """What the hub knows of a site, with regard to the revision that is being rolled out."""
 
     OFFLINE = enum.auto()
@@ -77,26 +77,26 @@ def order_for(
     return None
 
 
-def advance(rollout: Rollout, sites: Mapping[str, Standing], index: int) -> Rollout:
+def advance(rollout: Rollout, sites: Mapping[str, SiteProgress], index: int) -> Rollout:
     """Return the rollout's next state. *sites* are those that it selects, the preferred first."""
     if rollout.phase not in (ROLLING, PAUSED):
         return rollout
     sites = {name: one for name, one in sites.items() if name not in rollout.reverted}
     admitted = {name: sites[name] for name in rollout.admitted if name in sites}
-    if failed := [name for name, one in admitted.items() if one is Standing.FAILED]:
+    if failed := [name for name, one in admitted.items() if one is SiteProgress.FAILED]:
         reverted = frozendict({**rollout.reverted, **dict.fromkeys(failed, index)})
         return replace(rollout, phase=HALTED, reverted=reverted)
     waiting = {name: one for name, one in sites.items() if name not in admitted}
-    if rollout.phase is PAUSED or Standing.RECONNECTING in waiting.values():
+    if rollout.phase is PAUSED or SiteProgress.RECONNECTING in waiting.values():
         return rollout
-    if any(one in (Standing.BUSY, Standing.RECONNECTING) for one in admitted.values()):
+    if any(one in (SiteProgress.BUSY, SiteProgress.RECONNECTING) for one in admitted.values()):
         return rollout
-    ready = [name for name, one in waiting.items() if one is not Standing.OFFLINE]
+    ready = [name for name, one in waiting.items() if one is not SiteProgress.OFFLINE]
     if not rollout.admitted and (first := waiting.keys() & rollout.first):
         # No other site takes their place unless one of them has had the revision.
         return replace(rollout, admitted=tuple(name for name in ready if name in first))
     members = [sites[name] for name in rollout.admitted[rollout.wave_start :] if name in sites]
-    if members and Standing.PROVED not in members:
+    if members and SiteProgress.PROVED not in members:
         # All of this wave have gone offline. The revision may be the cause, so only one more site
         # is risked in their place.
         if ready and not rollout.has_substitute:
@@ -112,7 +112,7 @@ def advance(rollout: Rollout, sites: Mapping[str, Standing], index: int) -> Roll
                 admitted=(*rollout.admitted, *more),
                 has_substitute=False,
             )
-    if Standing.PROVED in admitted.values():
+    if SiteProgress.PROVED in admitted.values():
         return replace(rollout, phase=COMPLETE, wave=len(rollout.waves) - 1)
     return rollout
 

@@ -16,7 +16,7 @@ import trio
 
 from tests.chaos.shop import HOST_NAME
 from tests.chaos.timeline import Event, Request, Status, Timeline
-from tests.lab import Door, Host
+from tests.lab import Dialer, Host
 
 REQUEST_EVERY, REQUEST_SECONDS = 0.5, 6.0
 STATUS_EVERY, STATUS_SECONDS = 2.0, 12.0
@@ -81,8 +81,8 @@ class Recorder:
 class Client:
     """A machine on the site's LAN that knows only the floating IP and the site's root."""
 
-    def __init__(self, recorder: Recorder, door: Door, address: str, root: str) -> None:
-        self._recorder, self._door, self._address = recorder, door, address
+    def __init__(self, recorder: Recorder, dialer: Dialer, address: str, root: str) -> None:
+        self._recorder, self._door, self._address = recorder, dialer, address
         self._context = ssl.create_default_context(cadata=root)
 
     async def ask(self, query: object) -> str:

@@ -27,7 +27,7 @@ from tests.chaos.timeline import Effect, Period, Reading, Rehearsal
 from tests.e2e import replicated
 from tests.e2e.cluster import a_few_at_once
 from tests.images.busybox import busybox_rootfs
-from tests.lab import Completed, Door, Host, Lab, LabError, eventually
+from tests.lab import Completed, Dialer, Host, Lab, LabError, eventually
 from tests.lab.network import address
 
 FLOATING_NUMBER, RECEIVER_PORT = 100, 8099
@@ -260,7 +260,9 @@ class Site(replicated.Site):
         token = (await self.insist("fleet", "token", "-q", on=self.hub)).stdout.strip()
         await self.insist("fleet", "join", token, "--name", "shop")
 
-    async def open(self, nursery: trio.Nursery, door: Door, url: str, keys: dict[str, str]) -> None:
+    async def open(
+        self, nursery: trio.Nursery, dialer: Dialer, url: str, keys: dict[str, str]
+    ) -> None:
         await self._form_swarms()
         folder, floating = self.lab.folder, address(self.lab.number, FLOATING_NUMBER)
         await self.insist("floating-ip", "add", floating)
@@ -268,7 +270,7 @@ class Site(replicated.Site):
         await self.insist(*self.deploy_words(self.release))
         await self.note_revision()
         root = (await self.insist("ingress", "ca")).stdout
-        self.client = Client(self.recorder, door, floating, root)
+        self.client = Client(self.recorder, dialer, floating, root)
         nursery.start_soon(self.client.write_rows)
         for host in self.hosts:
             nursery.start_soon(self.recorder.watch_status, host)
@@ -299,14 +301,14 @@ async def running_site(seed: int, evidence: Path) -> AsyncIterator[Site]:
         hub = site.hub
         with (
             served("s3", lab.folder / "s3", address=hub.address, enter=hub.enter()) as access,
-            closing(lab.door()) as door,
-            closing(Door(f"/proc/{hub.pid}/ns/net")) as hub_door,
+            closing(lab.dialer()) as dialer,
+            closing(Dialer(f"/proc/{hub.pid}/ns/net")) as hub_door,
         ):
             listener = await hub_door.listen(hub.address, RECEIVER_PORT)
             try:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(site.recorder.receive_alerts, listener, random.Random(seed))
-                    await site.open(nursery, door, *access)
+                    await site.open(nursery, dialer, *access)
                     yield site
                     nursery.cancel_scope.cancel()
             finally:

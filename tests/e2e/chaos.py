@@ -209,7 +209,7 @@ async def power_cut(days: BadDays) -> None:
         days.swarm.nodes, until=lambda nodes: nodes[host.name]["Status"]["State"] == "down"
     )
     await eventually(
-        partial(failures_of_a_round, days.client.door, others, GOOD_PORT), until=_nothing
+        partial(failures_of_a_round, days.client.dialer, others, GOOD_PORT), until=_nothing
     )
     outage.noticed = time.monotonic()
     await host.boot()
@@ -336,7 +336,7 @@ async def bad_days(hosts: int, *, seed: int) -> AsyncIterator[BadDays]:
         await s.create(GOOD, *publish, *HEALTH, command=serve)
         for host in s.hosts:
             await s.ask_until(host, {GOOD}, GOOD_PORT)
-        client = Client(s.lab.door(), s.hosts, GOOD_PORT)
+        client = Client(s.lab.dialer(), s.hosts, GOOD_PORT)
         days = BadDays(s, client, seed)
         try:
             async with trio.open_nursery() as nursery:
@@ -345,4 +345,4 @@ async def bad_days(hosts: int, *, seed: int) -> AsyncIterator[BadDays]:
                 nursery.cancel_scope.cancel()
             await days.finish()
         finally:
-            client.door.close()
+            client.dialer.close()

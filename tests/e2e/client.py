@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 import trio
 
 from overlay.netns import run_in_netns
-from tests.lab import Door, Host
+from tests.lab import Dialer, Host
 
 ANSWER_WITHIN: Final = 5.0
 REQUEST: Final = b"GET / HTTP/1.0\r\n\r\n"
@@ -43,7 +43,7 @@ class Failure:
 class Client:
     """Asks a published port through every host in turn, and counts."""
 
-    door: Door
+    dialer: Dialer
     hosts: Sequence[Host | Place]
     port: int
     every: float = 0.05  # seconds between two requests
@@ -62,7 +62,7 @@ class Client:
         reason = f"no answer within {ANSWER_WITHIN:g} s"
         with trio.move_on_after(ANSWER_WITHIN):
             try:
-                async with await self.door.connect(host.address, self.port) as stream:
+                async with await self.dialer.connect(host.address, self.port) as stream:
                     await stream.send_all(REQUEST)
                     answer = b"".join([part async for part in stream])
                 if _is_good(answer):
@@ -74,9 +74,9 @@ class Client:
         self.failures.append(Failure(host, host.name, began, time.monotonic(), reason))
 
 
-async def failures_of_a_round(door: Door, hosts: Sequence[Host], port: int) -> list[Failure]:
+async def failures_of_a_round(dialer: Dialer, hosts: Sequence[Host], port: int) -> list[Failure]:
     """Ask each of *hosts* often enough to meet every task that it sends to, and wait for all."""
-    client = Client(door, hosts, port)
+    client = Client(dialer, hosts, port)
     async with trio.open_nursery() as nursery:
         for host in [*hosts] * 12:
             nursery.start_soon(client.ask, host)

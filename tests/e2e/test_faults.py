@@ -26,9 +26,9 @@ async def test_a_killed_hosts_tasks_run_on_the_others_and_their_clients_are_rese
         assert await s.hosts_of("web") == ["h1", "h2", "h3"]
         await s.ask_until(s.first, {task["ID"][:12] for task in await s.running("web")})
         async with AsyncExitStack() as stack:
-            door = stack.enter_context(closing(s.lab.door()))
+            dialer = stack.enter_context(closing(s.lab.dialer()))
             one_round = [
-                await stack.enter_async_context(await door.connect(s.first.address, 8080))
+                await stack.enter_async_context(await dialer.connect(s.first.address, 8080))
                 for _ in range(LOCAL_WEIGHT + 2 * REMOTE_WEIGHT)
             ]
             await s.hosts[2].kill()

@@ -90,7 +90,7 @@ async def test_a_failed_update_goes_back_at_once_and_costs_no_request() -> None:
         before = await s.running("web")
         for host in s.hosts:
             await s.ask_until(host, {before[0]["ID"][:12]})
-        client = Client(s.lab.door(), s.hosts, 8080)
+        client = Client(s.lab.dialer(), s.hosts, 8080)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(client.run)
             update = ["service", "update", "--args", "false", "web"]

@@ -178,8 +178,8 @@ async def test_a_site_that_is_switched_on_waits_for_its_slower_hosts():
         await eventually(lambda: "may be booting" in h1.last_words(1000))
         await eventually(s.nodes, until=lambda n: n["h2"]["Status"]["State"] == "disconnected")
         await trio.sleep(1.5 * SILENCE_MIN * TICK_SECONDS)
-        with closing(s.lab.door()) as door:  # meanwhile no client is sent there
-            await eventually(lambda: failures_of_a_round(door, [h1], 8080), until=lambda f: not f)
+        with closing(s.lab.dialer()) as dialer:  # meanwhile no client is sent there
+            await eventually(lambda: failures_of_a_round(dialer, [h1], 8080), until=lambda f: not f)
         assert len(await running(h1)) == 1
         await h2.boot()
         await h2.start_daemon()

@@ -26,8 +26,8 @@ async def test_two_of_four_hosts_lose_their_power_and_the_others_serve_on() -> N
             nursery.start_soon(h3.kill)
 
         # Each host sends to every task that it believes in: none may be a dead one.
-        with closing(s.lab.door()) as door:
-            ask = partial(failures_of_a_round, door, [h1, h4], 8080)
+        with closing(s.lab.dialer()) as dialer:
+            ask = partial(failures_of_a_round, dialer, [h1, h4], 8080)
             await eventually(ask, until=lambda failures: not failures)
         said = await eventually(
             lambda: h1.run("swarmlet", "service", "ls", "--format", "{{.Name}} {{.Replicas}}"),

@@ -68,7 +68,7 @@ async def traffic(s: Swarm, *, every: float = 0.01) -> AsyncIterator[None]:
             for name, (command, *options) in services.items():
                 nursery.start_soon(partial(s.create, name, *options, command=("sh", "-c", command)))
     before = await _tasks(s)
-    clients = [Client(s.lab.door(), s.hosts, port, every) for port in (ANYWHERE, ONE_PLACE)]
+    clients = [Client(s.lab.dialer(), s.hosts, port, every) for port in (ANYWHERE, ONE_PLACE)]
     async with trio.open_nursery() as nursery:
         for client in clients:
             nursery.start_soon(client.run)
@@ -79,7 +79,7 @@ async def traffic(s: Swarm, *, every: float = 0.01) -> AsyncIterator[None]:
         nursery.cancel_scope.cancel()
     assert await _tasks(s) == before
     for client in clients:
-        client.door.close()
+        client.dialer.close()
     epoch = time.time() - time.monotonic()
     lost = [
         f"{datetime.fromtimestamp(epoch + failure.began, UTC)} port {client.port} {failure}"

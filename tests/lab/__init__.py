@@ -32,7 +32,7 @@ machine.py puts a virtual machine with a kernel and a disk of its own on a lab's
 Not here: bandwidth, and a clock for each host.
 """
 
-from tests.lab.door import Door
+from tests.lab.dialer import Dialer
 from tests.lab.host import Answer, Completed, Host, Running
 from tests.lab.lab import Lab
 from tests.lab.leftovers import residue
@@ -43,7 +43,7 @@ from tests.lab.waiting import eventually
 __all__ = [
     "Answer",
     "Completed",
-    "Door",
+    "Dialer",
     "Host",
     "Lab",
     "LabError",

@@ -11,7 +11,7 @@ from types import TracebackType
 import trio
 
 from tests.lab import ownership
-from tests.lab.door import Door
+from tests.lab.dialer import Dialer
 from tests.lab.host import Completed, Host
 from tests.lab.network import CLIENT, LabError, Network, address, between
 from tests.lab.router import Site
@@ -156,9 +156,9 @@ class Lab:
         """The network namespace of the LAN's client."""
         return Path(f"/proc/{self.network.pid}/ns/net")
 
-    def door(self) -> Door:
+    def dialer(self) -> Dialer:
         """Connections from the LAN for this process, without a program for each."""
-        return Door(str(self.lan))
+        return Dialer(str(self.lan))
 
     # Faults of the network between hosts; those of one cable are the host's.
 

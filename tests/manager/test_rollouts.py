@@ -11,7 +11,7 @@ from swarmlet.manager.rollouts import (
     PAUSED,
     ROLLING,
     SPARE_REVISIONS,
-    Standing,
+    SiteProgress,
     advance,
     obsolete,
     order_for,
@@ -21,7 +21,7 @@ from swarmlet.manager.rollouts import (
 )
 from swarmlet.model import FleetRevision, FleetSite, Rollout
 
-OFFLINE, RECONNECTING, BUSY, PROVED, FAILED = Standing
+OFFLINE, RECONNECTING, BUSY, PROVED, FAILED = SiteProgress
 NORTH = FleetSite(id="a", labels={"region": "north"})
 
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import trio
 
-from tests.lab import Door, Host, Lab, Running, eventually
+from tests.lab import Dialer, Host, Lab, Running, eventually
 from tests.raft import kv, nodes
 from tests.raft.clients import Clients, Connection
 from tests.raft.nodes import CLIENT_PORT, ROOT
@@ -38,11 +38,11 @@ STATUS_TIMEOUT: Final = 2.0
 class Server:
     """One server on its host."""
 
-    def __init__(self, number: int, host: Host, folder: Path, door: Door) -> None:
+    def __init__(self, number: int, host: Host, folder: Path, dialer: Dialer) -> None:
         self.number = number
         self.host = host
         self.folder = folder
-        self._channel = door
+        self._channel = dialer
         self.process: Running | None = None
 
     async def start(self) -> None:
@@ -292,13 +292,13 @@ async def cluster(
             segment_bytes=SEGMENT_BYTES,
             disks={servers: (last.outside(small), small)},
         )
-        door = lab.door()
+        dialer = lab.dialer()
         here = [
-            Server(process.number, host, process.folder, door)
+            Server(process.number, host, process.folder, dialer)
             for process, host in zip(made, lab.hosts, strict=True)
         ]
         clients = Clients(
-            lambda number: door.connect(here[number - 1].host.address, CLIENT_PORT),
+            lambda number: dialer.connect(here[number - 1].host.address, CLIENT_PORT),
             servers,
             random.Random(seed),
         )
@@ -318,4 +318,4 @@ async def cluster(
                 print(f"-- server {server.number}:\n{server.last_words()}", file=sys.stderr)
             raise
         finally:
-            door.close()
+            dialer.close()

@@ -41,7 +41,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, json_response
 from swarmlet.manager import levels, rollouts
-from swarmlet.manager.rollouts import COMPLETE, HALTED, PAUSED, ROLLED_BACK, ROLLING, Standing
+from swarmlet.manager.rollouts import COMPLETE, HALTED, PAUSED, ROLLED_BACK, ROLLING, SiteProgress
 from swarmlet.manager.view import View
 from swarmlet.model import FleetRevision, Rollout, Table
 from swarmlet.model.fleet import PROJECT_CHARACTERS_MAX, SETTINGS, STACKS_MAX, UPGRADE, check_labels
@@ -213,7 +213,7 @@ async def advance(call: Call) -> Answer:
         sites = site_progress(state, revisions, rollout, found)
         new = rollouts.advance(rollout, {row["Name"]: one for one, row in sites}, state.index)
         if new.phase is HALTED and rollout.phase is not HALTED:
-            failures = (row for one, row in sites if one is Standing.FAILED)
+            failures = (row for one, row in sites if one is SiteProgress.FAILED)
             return with_failures(new, [row for row in failures if row["Name"] in new.reverted])
         return new
 

@@ -12,7 +12,7 @@ from swarmlet.manager.rollouts import (
     COMPLETE,
     ROLLED_BACK,
     ROLLING,
-    Standing,
+    SiteProgress,
     by_stack,
     order_for,
     selects,
@@ -24,7 +24,7 @@ from swarmlet.model.versions import is_older
 #: Sites dial again within 30 seconds.
 RECONNECT_SECONDS = 45.0
 NO_EARLIER, TOO_OLD, SCHEDULED = "no earlier revision", "too old", "scheduled"
-_BUSY = Standing.BUSY, Standing.RECONNECTING, Standing.FAILED
+_BUSY = SiteProgress.BUSY, SiteProgress.RECONNECTING, SiteProgress.FAILED
 #: Names and causes in one message. More would push the first cause out of an alert.
 SHOWN = 3
 #: Sites of which a halted rollout keeps the cause, and of which also what their tasks have left.
@@ -71,7 +71,7 @@ def site_progress(
     revisions: Sequence[FleetRevision],
     rollout: Rollout,
     process: Mapping[str, Any],
-) -> list[tuple[Standing, dict[str, Any]]]:
+) -> list[tuple[SiteProgress, dict[str, Any]]]:
     """Of the sites that the rollout selects. First come those at which the revision before has
     failed, and then those that are well.
     """
@@ -80,10 +80,10 @@ def site_progress(
         link = process.get("Sites", {}).get(name, {})
         report = link.get("Report") or {}
         if selects(revisions[-1].selector, site) and not report.get("ViewOnly"):
-            standing, row = _progress(site, revisions, rollout, link, process.get("Uptime", 0.0))
+            progress, row = _progress(site, revisions, rollout, link, process.get("Uptime", 0.0))
             rank = name not in rollout.preferred, report.get("Verdict") != "well", name
-            found.append((rank, standing, row))
-    return [(standing, row) for _, standing, row in sorted(found, key=lambda one: one[0])]
+            found.append((rank, progress, row))
+    return [(progress, row) for _, progress, row in sorted(found, key=lambda one: one[0])]
 
 
 def _progress(
@@ -92,17 +92,17 @@ def _progress(
     rollout: Rollout,
     link: Mapping[str, Any],
     uptime: float,
-) -> tuple[Standing, dict[str, Any]]:
+) -> tuple[SiteProgress, dict[str, Any]]:
     order, report = order_for(revisions, rollout, site), link.get("Report") or {}
     stack, release = rollouts_in(report).get(rollout.id, {}), revisions[-1].release
-    standing, state, message = Standing.BUSY, "waiting", ""
+    progress, state, message = SiteProgress.BUSY, "waiting", ""
     if not link.get("Connected"):
         is_short = (link.get("SilentSeconds") or uptime) < RECONNECT_SECONDS
-        standing, state = Standing.RECONNECTING if is_short else Standing.OFFLINE, "offline"
+        progress, state = SiteProgress.RECONNECTING if is_short else SiteProgress.OFFLINE, "offline"
     elif release and is_older(release, report["Version"]):
-        standing, state = Standing.OFFLINE, "ahead"  # it is passed over, and proves nothing
+        progress, state = SiteProgress.OFFLINE, "ahead"  # it is passed over, and proves nothing
     elif rollout.id == SETTINGS and not report.get("TakesSettings"):
-        standing, state, message = Standing.OFFLINE, TOO_OLD, "upgrade it to give it settings"
+        progress, state, message = SiteProgress.OFFLINE, TOO_OLD, "upgrade it to give it settings"
     elif order is None or not order[1]:  # nothing was ever ordered there
         if revisions[-1].withdrawn and stack.get("Revision") == rollout.number:
             state, message = NO_EARLIER, f"it still runs revision {rollout.number}"
@@ -111,16 +111,16 @@ def _progress(
     elif stack.get("ID") != _id_of(site, *order):
         state = "deploying"
     elif stack["State"] in ("failed", "unhealthy"):
-        standing, state, message = Standing.FAILED, stack["State"], stack["Message"]
+        progress, state, message = SiteProgress.FAILED, stack["State"], stack["Message"]
     elif stack["State"] == "deploying":
         state, message = SCHEDULED if stack["DueAt"] else "deploying", stack["Message"]
     elif order[0].number != rollout.number:
         state = "deployed" if revisions[-1].withdrawn else "waiting"
     elif link["HealthySeconds"].get(rollout.id, 0.0) >= rollout.soak:
-        standing, state, message = Standing.PROVED, "deployed", stack["Message"]
+        progress, state, message = SiteProgress.PROVED, "deployed", stack["Message"]
     else:
         state = "soaking"
-    evidence = stack.get("Evidence", "") if standing is Standing.FAILED else ""
+    evidence = stack.get("Evidence", "") if progress is SiteProgress.FAILED else ""
     if site.id in rollout.reverted and not revisions[-1].withdrawn:
         state = "failed" if rollout.reverted[site.id] > rollout.serial else "skipped"
         message, _, evidence = rollout.failures.get(site.id, "").partition("\n")
@@ -128,11 +128,11 @@ def _progress(
     warnings = stack.get("Warnings", ()) if state in ("soaking", "deployed") else ()
     row["DueAt"] = timestamp(stack["DueAt"]) if state == SCHEDULED else None
     row |= {"Evidence": evidence, "Warnings": list(warnings)}
-    return standing, row | {"Version": report.get("Version", "")}
+    return progress, row | {"Version": report.get("Version", "")}
 
 
 def write_outcome(
-    rollout: Rollout, sites: Sequence[tuple[Standing, Mapping[str, Any]]]
+    rollout: Rollout, sites: Sequence[tuple[SiteProgress, Mapping[str, Any]]]
 ) -> dict[str, str]:
     """Its `Phase`, `Message` and `Outcome`, which is "" while some site is still to be waited for.
 
@@ -143,8 +143,8 @@ def write_outcome(
     if rollout.phase not in (COMPLETE, ROLLED_BACK):
         busy = {
             row["State"]
-            for standing, row in sites
-            if standing in _BUSY and row["Name"] in rollout.admitted
+            for progress, row in sites
+            if progress in _BUSY and row["Name"] in rollout.admitted
         }
         outcome = "failed" if rollout.phase is not ROLLING else SCHEDULED * (busy == {SCHEDULED})
         return {"Phase": phase, "Message": rollout.message, "Outcome": outcome}
@@ -152,7 +152,7 @@ def write_outcome(
     wrong = ("failed", "unhealthy", NO_EARLIER, TOO_OLD, *["ahead"] * (rollout.id != UPGRADE))
     failed = [row for row in rows if row["State"] in wrong]
     is_busy = any(row["State"] == "deploying" for row in rows)
-    is_busy |= goes_back and any(standing is Standing.RECONNECTING for standing, _ in sites)
+    is_busy |= goes_back and any(progress is SiteProgress.RECONNECTING for progress, _ in sites)
     if goes_back and is_busy:
         phase = "rolling back"
     elif goes_back and any(row["State"] != "unhealthy" for row in failed):

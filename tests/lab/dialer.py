@@ -13,7 +13,7 @@ import trio
 from swarmlet.runtime import syscalls
 
 
-class Door:
+class Dialer:
     """Makes sockets in the lab's network, which this process is not in.
 
     A socket belongs to the namespace of the thread that makes it, whoever uses it then.
