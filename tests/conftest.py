@@ -35,6 +35,7 @@ hypothesis.settings.load_profile("swarmlet")
 LEVELS = ("level3", "level4", "level5", "level6")
 #: The longest, which begin first: at the end one of them would keep the other processes waiting.
 LONG = (
+    "test_a_site_under_chaos_tells_the_truth",
     "test_twenty_daemons_through_what_happens_in_the_field",
     "test_the_examples_of_services_run_as_they_stand",
     "test_client",

@@ -21,6 +21,7 @@ EVERY_RUN = (
     "test_faults.py",
     "test_releases.py",
     "test_replicated_faults.py",
+    "test_site_chaos.py",
     "test_upgrade.py",
 )
 
