@@ -186,6 +186,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /swarmlet/stacks/{name}/deployments/{id}",
         "GET /swarmlet/stacks/{name}/logs",
         "GET /swarmlet/stacks/{name}/revisions/{number}",
+        "GET /swarmlet/stacks/{name}/source",
         "GET /swarmlet/stacks/{name}/version",
         "GET /swarmlet/tokens",
         "GET /swarmlet/upgrade",

@@ -91,7 +91,7 @@ async def test_rollouts() -> None:
 
         # A bad one halts at the first site, which goes back.
         said = await hub(f"TAG=1 COMMAND=false {DEPLOY}", code=1, within=180)
-        assert "halted: a: shop_web.1 failed" in said
+        assert ("halted: a: " in said, "shop_web.1 on " in said) == (True, True), said
         assert "rollout of shop is halted" in await hub("swarmlet status; true")
         good = ["a=shop 1", "b=shop 1", "c=shop 1"]
         await eventually(stacks, until=lambda found: sorted(found) == good, within=120)

@@ -19,6 +19,8 @@ lazy from swarmlet.sitefile.settings import write_settings
 PATH = "/swarmlet/site/settings/order"
 #: Seconds until the daemon is asked again: while an order waits, and after it has refused one.
 WAITING_SECONDS, REFUSED_SECONDS = 5.0, 300.0
+#: A new floating IP has no holder for a moment, so a condition counts only once it has lasted.
+GRACE_SECONDS = 30.0
 #: The conditions that say that a section does not work, and their subject if they have others.
 UNHEALTHY: Mapping[str, tuple[str, ...]] = frozendict(
     floating_ips=("floating-ip", "floating-ip-conflict"),
@@ -49,10 +51,11 @@ class Settings:
         self._order: Mapping[str, Any] | None = None
         self._ordered = Notifier()
         self._progress: dict[str, Any] | None = None
+        self._unwell_since = math.inf
 
     def take(self, order: Mapping[str, Any] | None) -> None:
         if order != self._order:
-            self._order = order
+            self._order, self._unwell_since = order, math.inf
             self._progress = order and {"ID": order["ID"], "State": "deploying"}  # type: ignore[assignment]
             self._ordered.ring()
 
@@ -98,5 +101,11 @@ class Settings:
         for one in conditions:
             if kinds & {one["Kind"], one["ID"]} and one["Severity"] != "note":
                 text = ": ".join(filter(None, (one["Summary"], one["Cause"])))
-                return progress | {"State": "unhealthy", "Message": text}
+                self._unwell_since = min(self._unwell_since, now := trio.current_time())
+                is_lasting = now - self._unwell_since >= GRACE_SECONDS
+                return progress | {
+                    "State": "unhealthy" if is_lasting else "deploying",
+                    "Message": text,
+                }
+        self._unwell_since = math.inf
         return progress

@@ -12,7 +12,7 @@ import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import partial, reduce
+from functools import partial
 from typing import Any
 
 import trio
@@ -53,9 +53,10 @@ def _read(document: Any, current: Settings) -> Settings:
         mistakes.append(": ".join(filter(None, (".".join(map(str, path))[:200], text))))
 
     def own(path: Path, value: Any) -> Any:
-        value = (
-            reduce(lambda it, key: (it or {}).get(key), path, current) if value is None else value
-        )
+        if value is None:
+            value = current
+            for key in path:
+                value = (value or {}).get(key)
         if value is None:
             refuse(path, "has no value, and the swarm has none to keep; set its variable")
         return value
@@ -83,7 +84,7 @@ class _Application:
 
     async def check(self, *, creates: bool) -> None:
         """With *creates*, the last step creates the repository for backups. Raises ApiError."""
-        faults = []
+        faults: list[str] = []
         for name in self.changes:
             try:
                 with _naming(name):

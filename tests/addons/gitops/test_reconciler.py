@@ -171,7 +171,8 @@ def test_a_rollback_brings_back_what_was_pruned(site):
     assert ("hunter2" in shown, "aHVudGVyMg" in shown, "shop_old" in shown) == (False, False, True)
 
     assert site.stack("rollback -d shop")[0] == 0
-    assert "is being deployed" in site.deploy(first)[2]
+    with pytest.raises(Refused, match="is being deployed"):
+        site.client.post(f"{PATH}/revisions", {})
     site.settle()
     assert site.running() == {"shop_web": image(1)}
     assert site.history()[-1] == "deployed: rollback to 1"
