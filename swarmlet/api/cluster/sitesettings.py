@@ -216,22 +216,19 @@ async def take_order(call: Call) -> Answer:
     if (fleet := fleet_of(call)) is None or not fleet.site or fleet.view_only:
         raise ApiError(409, "this swarm takes no orders from a hub")
     fields = Fields(await call.request.body.json())
+    id_ = fields.text("ID")
     levels.require(call.view.state, levels.RELEASE_1_1, "settings from the hub")
     async with _turn:
-        due = await _follow(call, fields)
+        due = await _follow(call, id_, fields)
     row = sitesettings.stored(call.view.state)
-    answer = {"ID": fields.text("ID") if due else row.order, "DueAt": due}
+    answer = {"ID": id_ if due else row.order, "DueAt": due}
     return json_response(answer | {"Changed": row.changed, "Warnings": row.warnings})
 
 
-async def _follow(call: Call, fields: Fields) -> float:
+async def _follow(call: Call, id_: str, fields: Fields) -> float:
     """Return when the order is due, if that is later."""
-    state, id_ = call.view.state, fields.text("ID")
-    row, current, (number, *serials) = (
-        sitesettings.stored(state),
-        current_settings(state),
-        parse_order_id(id_),
-    )
+    state, (number, *serials) = call.view.state, parse_order_id(id_)
+    row, current = sitesettings.stored(state), current_settings(state)
     before, *had = parse_order_id(row.order) if row.order else (number, 0, 0)
     if row.order and serials <= had:  # a hub that was restored from a backup has older orders
         return 0.0

@@ -283,8 +283,10 @@ async def begin(call: Call) -> None:
         **_of_files(fields, state),
     }
 
+    planned = fields.text("Version")
+
     def check(state: ClusterState) -> None:
-        if fields.text("Version") not in ("", stacks.version_of(state, name)):
+        if planned and planned != stacks.version_of(state, name):
             raise ApiError(409, f"stack {name} {CHANGED_SINCE_PLAN}")
         if deployment and deployment.stop:
             raise ApiError(409, f"the deployment was {deployment.stop}")
@@ -350,11 +352,12 @@ async def finish(call: Call) -> None:
         raise SpecError("State", "give deployed, failed or interrupted")
     waits = {name: one.text_map() for name, one in fields.field("Waits").members().items()}
     seen = {"has_changed": fields.flag("Changed"), "is_verified": fields.flag("Verified", True)}
+    later = fields.texts("Warnings")
     failed = tuple(map(_read_failed_task, fields.children("FailedTasks")[:FAILED_TASKS_MAX]))
 
     def step(view: View, draft: Draft) -> str:
         row = stacks.unfinished(view.state, stack_name(call), _number(call.params["number"]))
-        warnings = _warnings((*row.warnings, *fields.texts("Warnings")))
+        warnings = _warnings((*row.warnings, *later))
         row = replace(row, warnings=warnings, failed_tasks=failed)
         if outcome is DeployState.DEPLOYED:
             return str(stacks.succeed(draft, row, waits, view.now, **seen))

@@ -196,7 +196,7 @@ async def write_plan(call: Call, revision: FleetRevision, rollout: Rollout) -> d
     passed_over = {*offline, *ahead, *(row["Name"] for _, row in sites if row["State"] == TOO_OLD)}
     ready = [row["Name"] for _, row in sites if row["Name"] not in passed_over]
     ready.sort(key=lambda name: name not in rollout.first)
-    waves, taken = [], 0
+    waves, taken = list[list[str]](), 0
     for wave in rollout.waves:
         size = max(taken, rollouts.wave_size(wave, len(sites)))
         size = len({*ready} & {*rollout.first}) if rollout.first and not waves else size
