@@ -89,6 +89,10 @@ def _tasks(count: int) -> str:
     return f"{count} task{'s' * (count != 1)}"
 
 
+def _listed(nodes: list[str]) -> str:
+    return ", ".join(sorted(nodes)) if len(nodes) <= NAMED_MAX else f"{len(nodes)} nodes"
+
+
 def _is_alive(view: View, task: Task) -> bool:
     return view.status_of(task).state <= TaskState.RUNNING
 
@@ -104,7 +108,8 @@ class _Others:
 
     def why_no_place(self, service: Service, task: Task) -> str:
         """Return "" if a node has room for *task*, and count it there."""
-        view, storage, reasons = self._view, self.mounts.storage, []
+        view, storage = self._view, self.mounts.storage
+        reasons: dict[str, list[str]] = {}
         if (version := read_version(view.state, task)) is None:
             return ""
         names = self.mounts.names_of(service, task)
@@ -120,10 +125,10 @@ class _Others:
                 if not (reason := why_full(self._loads[node.id], version) or ""):
                     self._loads[node.id].take(version)
                     return ""
-            reasons.append(f"{storage.name(node.id)}: {reason}")
+            reasons.setdefault(reason, []).append(storage.name(node.id))
         if not reasons:
             return "the swarm has no other node"
-        named = sorted(reasons)[:NAMED_MAX] + ["…"] * (len(reasons) > NAMED_MAX)
+        named = sorted(f"{_listed(nodes)}: {reason}" for reason, nodes in reasons.items())
         return f"no other node can run it ({'; '.join(named)})"
 
 
