@@ -7,6 +7,7 @@ import { Empty, Message, Notice, Page, type Parent } from "./components/basics.t
 import { Shell } from "./components/Shell.tsx";
 import { link, SCOPE } from "./lib/links.ts";
 import { Alerts } from "./pages/alerts.tsx";
+import { BackupPage, Backups } from "./pages/backups.tsx";
 import { Deploy } from "./pages/deploy.tsx";
 import { Fleet, RolloutPage } from "./pages/fleet.tsx";
 import { History } from "./pages/history.tsx";
@@ -18,7 +19,7 @@ import { Entrance, SignIn, Welcome } from "./pages/signin.tsx";
 import { StackPage, Stacks } from "./pages/stacks.tsx";
 import { TaskPage, Tasks } from "./pages/tasks.tsx";
 import { Account, UserPage, Users } from "./pages/users.tsx";
-import { Volumes } from "./pages/volumes.tsx";
+import { VolumePage, Volumes } from "./pages/volumes.tsx";
 
 function App() {
   if (useLocation().path === link("welcome")) return <Welcome />;
@@ -32,7 +33,7 @@ function App() {
           <Route path={link("fleet")} component={Fleet} />
           <Route path={`${link("fleet")}/:name`} component={RolloutPage} />
           <Route path={link("stacks")} component={Stacks} />
-          <Route path={`${link("stacks")}/:name`} component={StackPage} />
+          <Route path={`${link("stacks")}/:name/:tab?`} component={StackPage} />
           <Route path={link("deploy")} component={Deploy} />
           <Route path={link("services")} component={Services} />
           <Route path={`${link("services")}/:name/:tab?`} component={ServicePage} />
@@ -41,6 +42,9 @@ function App() {
           <Route path={link("nodes")} component={Nodes} />
           <Route path={`${link("nodes")}/:name`} component={NodePage} />
           <Route path={link("volumes")} component={Volumes} />
+          <Route path={`${link("volumes")}/:name`} component={VolumePage} />
+          <Route path={link("backups")} component={Backups} />
+          <Route path={`${link("backups")}/:id`} component={BackupPage} />
           <Route path={link("routes")} component={Routes} />
           <Route path={link("alerts")} component={Alerts} />
           <Route path={link("history")} component={History} />

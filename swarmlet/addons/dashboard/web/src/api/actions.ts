@@ -1,8 +1,7 @@
-/** Changes that take more than one call. */
+/** Changes that are more than a plain call. */
 
-import { STACK } from "../lib/swarm.ts";
 import { ApiError, call, path } from "./client.ts";
-import type { Availability, Node, Service, ServiceSpec } from "./types.ts";
+import type { Availability, Node, Service, ServiceSpec, SpecCheck } from "./types.ts";
 
 const TRIES = 4;
 
@@ -17,7 +16,7 @@ async function update<T extends Service | Node>(
     try {
       return await write(`${target}/update?version=${Version.Index}`, Spec);
     } catch (error) {
-      const isOvertaken = error instanceof ApiError && error.message.includes("out of sequence");
+      const isOvertaken = error instanceof ApiError && error.code === "out-of-sequence";
       if (!isOvertaken || tries === TRIES) throw error;
     }
   }
@@ -29,6 +28,20 @@ async function write(target: string, spec: object): Promise<string[]> {
 
 export function updateService(service: Service, change: (spec: ServiceSpec) => void) {
   return update<Service>(path`/services/${service.ID}`, change);
+}
+
+/** The API would take an image that nobody has, and pause the update until one is pushed. */
+export async function changeImage(service: Service, image: string): Promise<string[]> {
+  const change = (spec: ServiceSpec) => {
+    spec.TaskTemplate.ContainerSpec.Image = image;
+  };
+  const Spec = structuredClone(service.Spec);
+  change(Spec);
+  const { Images } = await call<SpecCheck>("POST", "/swarmlet/check/service", { Spec });
+  if (!Images[image]?.includes("@sha256:")) {
+    throw new ApiError(404, `no node has the image ${image}, and no registry offers it`);
+  }
+  return updateService(service, change);
 }
 
 /** It is refused if the spec has changed since *seen*, since it would then undo another change. */
@@ -46,21 +59,8 @@ export function setAvailability(node: Node, availability: Availability) {
   });
 }
 
-/** In the order of `stack rm`. What another stack uses stays, and is reported. */
+/** Returns why parts of it have stayed. */
 export async function removeStack(name: string): Promise<string[]> {
-  const filters = JSON.stringify({ label: [`${STACK}=${name}`] });
-  const kept: string[] = [];
-  for (const kind of ["services", "secrets", "configs", "networks"]) {
-    const rows = await call<{ ID?: string; Id: string }[]>(
-      "GET",
-      path`/${kind}?filters=${filters}`,
-    );
-    for (const row of rows) {
-      await call("DELETE", path`/${kind}/${row.ID ?? row.Id}`).catch((error: ApiError) => {
-        if (error.status === 0 || error.status >= 500 || kind === "services") throw error;
-        if (error.status !== 404) kept.push(error.message);
-      });
-    }
-  }
-  return kept;
+  const { Errors } = await call<{ Errors?: string[] }>("DELETE", path`/swarmlet/stacks/${name}`);
+  return Errors ?? ["this site runs an older release; remove the rest with `swarmlet stack rm`"];
 }

@@ -22,8 +22,11 @@ export class ApiError extends Error {
   /** 0 if no answer came. */
   readonly status: number;
 
-  constructor(status: number, message: string) {
+  readonly code: string;
+
+  constructor(status: number, message: string, code = "") {
     super(message);
+    this.code = code;
     this.status = status;
   }
 
@@ -75,7 +78,11 @@ export async function open(
   if (response.status === 401 && user.value !== null && sentKey === key()) {
     endSession("Your session has ended. Sign in again.");
   }
-  throw new ApiError(response.status, refusal.message ?? `the answer was ${response.status}`);
+  throw new ApiError(
+    response.status,
+    refusal.message ?? `the answer was ${response.status}`,
+    refusal.code,
+  );
 }
 
 function lost(method: string): ApiError {
@@ -137,9 +144,18 @@ export async function signIn(how: "session" | "invitation", form: object): Promi
   user.value = session.User;
 }
 
+/** Returns why the invitation cannot be used; "" if it can, or if no manager can tell now. */
+export async function checkInvitation(Token: string): Promise<string> {
+  const body = JSON.stringify({ Token, DryRun: true });
+  const answer = await fetch("/swarmlet/invitations/accept", { method: "POST", body }).catch(
+    () => {},
+  );
+  return answer?.status === 403 ? (await answer.json()).message : "";
+}
+
 /** Asks whom the stored session belongs to, and which role that user has now. */
-export async function checkSession(): Promise<void> {
-  const { User } = await call<Session>("GET", "/swarmlet/sessions/current");
+export async function checkSession(abort?: AbortSignal): Promise<void> {
+  const { User } = await call<Session>("GET", "/swarmlet/sessions/current", undefined, abort);
   if (key() && (User.Name !== user.value?.Name || User.Role !== user.value.Role)) user.value = User;
 }
 

@@ -10,15 +10,28 @@ import { computed, effect, signal } from "@preact/signals";
 import { useLayoutEffect } from "preact/hooks";
 import { SITE } from "../lib/site.ts";
 import { ApiError, call, checkSession, read, user } from "./client.ts";
-import type { Node, Service, Status, Task } from "./types.ts";
+import type { Condition, Node, Service, Stack, Status, Task } from "./types.ts";
 
-const KINDS = ["service", "task", "node", "volume", "proxy", "alert", "user", "history"].concat(
-  SITE ? [] : ["fleet", "fleet_site", "rollout"],
-);
+const KINDS = [
+  "service",
+  "task",
+  "node",
+  "volume",
+  "proxy",
+  "alert",
+  "user",
+  "history",
+  "invitation",
+  "backup_schedule",
+  "stack_revision",
+  "followed_stack",
+].concat(SITE ? [] : ["fleet", "fleet_site", "rollout"]);
 const WATCH = `/swarmlet/watch?wait=10&${KINDS.map((kind) => `kind=${kind}`).join("&")}`;
 /** The pause after a change, in milliseconds. It grows with the time that the answers took. */
 const PAUSE_MIN = 150;
 const RETRY = 2000;
+/** That a browser keeps open to one host. */
+const CONNECTIONS = 6;
 /** Documents that are kept for views that were left, so that Back shows them at once. */
 const KEPT_MAX = 40;
 
@@ -45,6 +58,7 @@ class Resource {
   #text = "";
   #reading: Promise<void> | undefined;
   #isOutdated = false;
+  #stop = new AbortController();
 
   constructor(target: string, refresh: Refresh) {
     this.target = target;
@@ -71,16 +85,25 @@ class Resource {
     return this.#reading;
   }
 
+  /** Gives up a read that may hang at a manager which is lost. */
+  restart(): void {
+    this.#stop.abort();
+    this.#stop = new AbortController();
+    this.load();
+  }
+
   async #read(): Promise<void> {
+    const abort = this.#stop.signal;
     const before = this.state.peek();
     try {
-      const { text, warning } = await read("GET", this.target);
+      const { text, warning } = await read("GET", this.target, undefined, abort);
       const doubt = warning.match(/may be old: (.*)"$/)?.[1];
       if (text !== this.#text || before.error || before.doubt !== doubt) {
         this.state.value = { data: text === this.#text ? before.data : JSON.parse(text), doubt };
         this.#text = text;
       }
     } catch (thrown) {
+      if (abort.aborted) return;
       const error = thrown instanceof ApiError ? thrown : new ApiError(500, String(thrown));
       const isGone = error.status >= 400 && error.status < 500;
       if (isGone) this.#text = "";
@@ -98,13 +121,16 @@ document.addEventListener("visibilitychange", () => {
   isVisible.value = !document.hidden;
 });
 
-/** When the manager has last answered, once it does not any more. */
-export const lostSince = signal<number | undefined>(undefined);
+/** Set while the manager does not answer. *heardAt* is 0 if it has not since the page was opened. */
+export const lost = signal<{ heardAt: number } | undefined>(undefined);
 
 /** Why something on the screen may be old although the manager answers; else "". */
 export const doubt = computed(() => {
   const states = shown.value.filter((one) => one.refresh.watched).map((one) => one.state.value);
-  const reasons = states.map((one) => one.doubt ?? (one.data ? one.error?.message : undefined));
+  // Whether the connection is lost, the watch finds out.
+  const reasons = states.map(
+    ({ data, doubt, error }) => doubt ?? (data && !error?.isDisconnected ? error?.message : ""),
+  );
   return reasons.find(Boolean) ?? "";
 });
 
@@ -137,18 +163,37 @@ export async function reload(): Promise<void> {
   await Promise.all(watched.map((one) => one.load()));
 }
 
+/** For when another manager may have taken the address or the leadership. */
+export function restartReads(): void {
+  for (const one of shown.peek()) one.restart();
+}
+
+/** After a failover the browser still has connections to the lost manager, and each fails once. */
+async function isReachable(): Promise<boolean> {
+  const late = AbortSignal.timeout(2 * RETRY);
+  for (let tries = 0; tries <= CONNECTIONS && !late.aborted; tries++) {
+    try {
+      await checkSession(late);
+      return true;
+    } catch {}
+  }
+  return false;
+}
+
 export function sleep(milliseconds: number): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, milliseconds));
 }
 
+let heardAt = 0;
+
 async function watch(abort: AbortSignal): Promise<void> {
   let cursor = "";
-  let heardAt = Date.now();
+  let failures = 0;
   while (!abort.aborted) {
     try {
       const target = `${WATCH}&since=${encodeURIComponent(cursor)}`;
       const { Cursor } = await call<{ Cursor: string }>("GET", target, undefined, abort);
-      [heardAt, lostSince.value] = [Date.now(), undefined];
+      [heardAt, lost.value, failures] = [Date.now(), undefined, 0];
       if (Cursor === cursor) continue;
       checkSession().catch(() => {}); // the user's role may be what has changed
       cursor = Cursor;
@@ -159,10 +204,14 @@ async function watch(abort: AbortSignal): Promise<void> {
       if (abort.aborted) return;
       cursor = "";
       if (error instanceof ApiError && error.isDisconnected) {
-        lostSince.value = heardAt;
+        if (error.status === 0 && ++failures === 1 && (await isReachable())) {
+          restartReads();
+          continue;
+        }
+        lost.value ??= { heardAt };
       } else {
         // There is no leader to watch, but the manager still tells what it knows.
-        [heardAt, lostSince.value] = [Date.now(), undefined];
+        [heardAt, lost.value, failures] = [Date.now(), undefined, 0];
         reload();
       }
       await sleep(RETRY);
@@ -191,6 +240,8 @@ effect(() => {
     setInterval(() => {
       now.value = Date.now();
     }, 10_000),
+    // The user's role is the hub's, whose changes a site's watch does not tell of.
+    setInterval(() => SITE && checkSession().catch(() => {}), RETRY),
   ];
   return () => {
     stop.abort();
@@ -199,7 +250,9 @@ effect(() => {
 });
 
 export const useStatus = () => useLive<Status>("/swarmlet/status", { watched: true, every: 15 });
+export const useConditions = (): Condition[] => useStatus().data?.Conditions ?? [];
 export const useNodes = () => useLive<Node[]>("/nodes");
+export const useStacks = () => useLive<Stack[]>("/swarmlet/stacks");
 export const useServices = () => useLive<Service[]>("/services?status=1");
 
 /** *filters* are the API's, such as {service: [id]}. */

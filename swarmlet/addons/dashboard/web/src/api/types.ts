@@ -53,6 +53,15 @@ export interface Node extends Stored {
   Witness?: boolean;
 }
 
+export interface DrainPlan {
+  /** Without a reason, the tasks move. */
+  Effects: { Service: string; Tasks: number; Reason: string }[];
+  Waiting: string[];
+  Blockers: string[];
+  Warnings: string[];
+  CanPowerOff: boolean;
+}
+
 export interface Port {
   Protocol: string;
   TargetPort: number;
@@ -75,27 +84,43 @@ export interface ServiceSpec {
       Env?: string[];
       Labels?: Labels;
       Mounts?: { Type: string; Source?: string; Target: string; ReadOnly?: boolean }[];
+      Secrets?: { SecretName: string; File?: { Name: string } }[];
+      Configs?: { ConfigName: string; File?: { Name: string } }[];
     };
     Placement?: { Constraints?: string[] };
     ForceUpdate: number;
   };
   UpdateConfig?: { Parallelism: number; Order: string };
-  Swarmlet?: { Autoscale?: object };
+  Swarmlet?: {
+    Autoscale?: object;
+    Ports?: {
+      Target: number;
+      Published: number;
+      Protocol: string;
+      IP?: string;
+      Interface?: string;
+    }[];
+  };
 }
 
 export interface Service extends Stored {
   Spec: ServiceSpec;
   PreviousSpec?: ServiceSpec;
   Endpoint: { Ports?: Port[] };
-  UpdateStatus?: { State: string; Message: string };
-  Warnings?: string[];
   ServiceStatus: {
     RunningTasks: number;
     DesiredTasks: number;
     CompletedTasks: number;
-    FailedTasks?: number;
-    Message?: string;
+    /** These three are missing at a site of release 1.0.0. */
+    State?: string;
+    Reason?: string;
+    Severity?: Severity | "";
   };
+}
+
+export interface SpecCheck {
+  /** Each image as it would be pinned. */
+  Images: Labels;
 }
 
 export interface Task extends Stored {
@@ -130,6 +155,69 @@ export interface Volume {
   Copies?: { NodeID: string; Node: string; State: string }[];
 }
 
+export interface VolumeList {
+  Volumes: Volume[];
+  Warnings: string[];
+}
+
+export interface ReplicatedVolume {
+  Status: {
+    NodeID: string;
+    Size: number;
+    SpacePercent: number | null;
+    InodePercent: number | null;
+    Copies: { NodeID: string; Node: string; State: string; DamagedBlocks: number }[];
+  };
+  Warnings?: string[] | null;
+}
+
+/** The move or conversion of a plain volume. */
+export interface VolumeOperation {
+  ID: string;
+  CreatedAt: string;
+  Volume: string;
+  State: "running" | "cancelling" | "done" | "failed" | "cancelled";
+  Error: string;
+  Notes: string[];
+  Warnings: string[];
+  Copied: number;
+  Size: number;
+}
+
+export interface BackupSchedule {
+  Repository: string;
+  Every: number;
+  Keep: Record<string, number>;
+  Node: string;
+  NextAt: string;
+  CompleteAt: string | null;
+  VerifiedAt: string | null;
+  Paused: boolean;
+  IsRequested: boolean;
+  Included: string[];
+  Excluded: string[];
+  Damaged: string[];
+  Size: number;
+  Last: { StartedAt: string; Outcome: string } | null;
+}
+
+export interface Backup {
+  ID: string;
+  /** Seconds since 1970. */
+  CreatedAt: number;
+  Outcome: string;
+}
+
+export interface BackupPart {
+  Name: string;
+  Node: string;
+  Status: string;
+}
+
+export interface Verification {
+  Rows: { Name: string; Result: string; IsWhole: boolean }[];
+}
+
 type Gauge = "CPU" | "MemoryBytes" | "DiskBytes";
 export type Usage = Record<Gauge | "Time" | "ReceivedBytes" | "SentBytes", number[]> & {
   Capacity?: Record<Gauge, number>;
@@ -146,11 +234,16 @@ export interface ContainerStats {
 export interface Proxy {
   Enabled: boolean;
   Nodes: { Name: string; State: string; Error: string }[];
+  /** Those that are being ordered. */
+  Certificates?: { Host: string; Error: string }[];
+  /** When the certificate of each host ends. */
+  ValidUntil?: Record<string, string>;
 }
 
 export interface FloatingIp {
   Address: string;
   State: string;
+  Conflict?: boolean;
   Holder: { ID: string; Name: string } | null;
 }
 
@@ -190,6 +283,8 @@ export interface RolloutSite {
   Revision: number | null;
   Version: string;
   Message: string;
+  /** The tasks that have failed there, with their last lines. */
+  Evidence: string;
 }
 
 export interface Rollout {
@@ -197,7 +292,15 @@ export interface Rollout {
   Revision: number;
   /** The version of swarmlet, if the rollout is an upgrade. */
   Release: string;
-  Phase: "rolling" | "paused" | "halted" | "complete" | "rolled back";
+  Phase:
+    | "rolling"
+    | "paused"
+    | "halted"
+    | "complete"
+    | "rolling back"
+    | "rolled back"
+    | "rollback failed";
+  CanRollBack: boolean;
   Message: string;
   CreatedAt: string;
   Selector: Labels;
@@ -214,6 +317,20 @@ export interface Token {
   ExpiresAt: string | null;
 }
 
+export interface Invitation {
+  ID: string;
+  Role: Role;
+  By: string;
+  CreatedAt: string;
+  ExpiresAt: string;
+}
+
+export interface Author {
+  Name: string;
+  Via: string;
+  Detail: string;
+}
+
 export interface User {
   Name: string;
   Role: Role;
@@ -225,7 +342,7 @@ export interface User {
 export interface HistoryEntry {
   ID: number;
   At: string;
-  By: { Name: string; Via: string; Detail: string };
+  By: Author;
   Action: string;
   Kind: string;
   Name: string;
@@ -246,6 +363,8 @@ export interface Change {
   Verb: "create" | "update" | "remove";
   Kind: string;
   Name: string;
+  /** It begins with the sign of its verb. */
+  Title: string;
   Lines: string[];
 }
 
@@ -253,4 +372,68 @@ export interface Plan {
   Name: string;
   Changes: Change[];
   Digest: string;
+}
+
+export interface FailedTask {
+  Name: string;
+  Node: string;
+  ExitCode: number | null;
+  Error: string;
+  Log: string[];
+}
+
+/** In this and the next, a site of release 1.0.0 lacks what is optional. */
+export interface StackRevision {
+  Number: number;
+  State: string;
+  Action: "deploy" | "rollback" | "found";
+  At: string;
+  By: Author;
+  Source: string;
+  Restores: number | null;
+  Restorable: boolean;
+  Images: string[];
+  Changes: string[];
+  Message: string;
+  Warnings?: string[];
+  Backup?: string;
+  FailedTasks?: FailedTask[];
+  HasSource?: boolean;
+}
+
+export interface Stack {
+  Name: string;
+  /** The oldest first. In the list of all stacks, only the newest. */
+  Revisions: StackRevision[];
+  Follow: object | null;
+  RollbackTo?: number;
+}
+
+export interface StackSource {
+  Revision: number;
+  Format: "compose" | "kubernetes";
+  Paths: string[];
+  EnvFiles: string[];
+  Profiles: string[];
+  Executable: string[];
+  /** Base64, by their paths. */
+  Files: Record<string, string>;
+}
+
+export interface Deployment {
+  Events: {
+    Note?: string;
+    Change?: { Verb: string; Kind: string; Name: string };
+    Service?: string;
+    Lines?: { Key: string; Text: string }[];
+  }[];
+  Cursor: string;
+  Ended: boolean;
+  State: "deploying" | "deployed" | "failed" | "interrupted";
+  Message: string;
+  Changed: boolean;
+  Revision: number;
+  /** The revision that rolls it back, or 0. */
+  Rollback: number;
+  FailedTasks: FailedTask[];
 }

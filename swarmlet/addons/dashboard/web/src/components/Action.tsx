@@ -63,19 +63,32 @@ interface ActionProps extends Parent {
 
 export function Action(props: ActionProps) {
   const [isOpen, setOpen] = useState(false);
+  const button = useRef<HTMLButtonElement>(null);
+  useLayoutEffect(() => () => passFocusOn(button.current), []);
   const show = () => {
     props.onOpen?.();
     setOpen(true);
   };
   return (
     <>
-      <button type="button" class={props.look} aria-haspopup="dialog" onClick={show}>
+      <button ref={button} type="button" class={props.look} aria-haspopup="dialog" onClick={show}>
         {props.icon && <props.icon />}
         {props.label}
       </button>
       {isOpen && <Dialog {...props} onClose={() => setOpen(false)} />}
     </>
   );
+}
+
+/** An action often takes its own button away. The keyboard then goes on from a neighbour. */
+function passFocusOn(button: HTMLElement | null): void {
+  const focused = document.activeElement;
+  const [parent, main] = [button?.parentElement, button?.closest("main")];
+  if (focused !== button && !button?.nextElementSibling?.contains(focused)) return;
+  setTimeout(() => {
+    if (document.activeElement !== document.body) return;
+    ((parent?.isConnected && parent.querySelector("button")) || main)?.focus();
+  });
 }
 
 function Dialog(props: ActionProps & { onClose: () => void }) {
@@ -91,7 +104,11 @@ function Dialog(props: ActionProps & { onClose: () => void }) {
     else close();
   });
   // The browser focuses the first field, or else Cancel: Enter alone never destroys anything.
-  useLayoutEffect(() => dialog.current?.showModal(), []);
+  useLayoutEffect(() => {
+    dialog.current?.showModal();
+    // What is typed replaces the value that the field offers.
+    if (document.activeElement instanceof HTMLInputElement) document.activeElement.select();
+  }, []);
   return (
     <dialog
       ref={dialog}

@@ -1,6 +1,7 @@
 /** What is around every view: the navigation, the account, and the state of the connection. */
 
 import {
+  Archive,
   ArrowLeft,
   Bell,
   Box,
@@ -24,9 +25,9 @@ import {
 import { useEffect, useRef, useState } from "preact/hooks";
 import { useLocation } from "preact-iso/router";
 import { isViewOnly, may, signOut, user } from "../api/client.ts";
-import { doubt, lostSince, useLive, useStatus } from "../api/live.ts";
+import { doubt, lost, restartReads, useLive, useStatus } from "../api/live.ts";
 import type { Site } from "../api/types.ts";
-import { capitalized, clock } from "../lib/format.ts";
+import { capitalized, clock, date } from "../lib/format.ts";
 import { link, sectionOf } from "../lib/links.ts";
 import { SITE } from "../lib/site.ts";
 import { isDark, theme } from "../lib/theme.ts";
@@ -56,6 +57,7 @@ const GROUPS: [string, Item[]][] = [
     [
       ["Nodes", link("nodes"), Server],
       ["Volumes", link("volumes"), HardDrive],
+      ["Backups", link("backups"), Archive],
       ["Routes", link("routes"), Signpost],
     ],
   ],
@@ -88,6 +90,14 @@ export function Shell({ children }: Parent) {
   const { path, wasPush } = useLocation() as ReturnType<typeof useLocation> & { wasPush: boolean };
   const [isMenuOpen, setMenuOpen] = useState(false);
   const main = useRef<HTMLElement>(null);
+  const status = useStatus().data;
+  const answeredBy = status && `${status.Node} ${status.Source}`;
+  // Each list is to tell the same as the verdict.
+  const answeredBefore = useRef(answeredBy);
+  useEffect(() => {
+    if (answeredBefore.current && answeredBy !== answeredBefore.current) restartReads();
+    answeredBefore.current = answeredBy;
+  }, [answeredBy]);
   const shownPath = useRef(path);
   useEffect(() => {
     setMenuOpen(false);
@@ -109,18 +119,19 @@ export function Shell({ children }: Parent) {
           <button
             type="button"
             class="icon menu"
-            aria-label="Menu"
             aria-expanded={isMenuOpen}
             onClick={() => setMenuOpen(!isMenuOpen)}
           >
             {isMenuOpen ? <X /> : <Menu />}
+            <span class="hidden">Menu</span>
+            {!isMenuOpen && <ProblemCount />}
           </button>
         </div>
         {SITE && <ShownSite />}
         <Navigation path={path} onChoose={() => setMenuOpen(false)} />
         <Account />
       </header>
-      <main ref={main} tabIndex={-1} class={lostSince.value ? "offline" : undefined}>
+      <main ref={main} tabIndex={-1} class={lost.value ? "offline" : undefined}>
         <Banner />
         {children}
       </main>
@@ -129,9 +140,29 @@ export function Shell({ children }: Parent) {
   );
 }
 
+const useSite = () => useLive<Site>(`/swarmlet/fleet/sites/${SITE}`, { every: 10 }).data;
+
+function LastSeen() {
+  const site = useSite();
+  if (site?.Verdict !== "silent" || !site.LastSeen) return null;
+  return <>The hub last heard of it on {date(Date.parse(site.LastSeen))}. </>;
+}
+
+function ProblemCount() {
+  const status = useStatus().data;
+  const problems = status?.Conditions.filter((one) => one.Severity !== "note").length ?? 0;
+  if (!problems) return null;
+  return (
+    <span class={`count ${status?.Verdict}`}>
+      {problems}
+      <span class="hidden"> {problems === 1 ? "problem" : "problems"}</span>
+    </span>
+  );
+}
+
 /** It stays in sight, also on a phone: each action on the page is one on that site. */
 function ShownSite() {
-  const site = useLive<Site>(`/swarmlet/fleet/sites/${SITE}`, { every: 30 }).data;
+  const site = useSite();
   useEffect(() => {
     isViewOnly.value = site?.ViewOnly ?? false;
   }, [site]);
@@ -147,7 +178,6 @@ function ShownSite() {
 
 function Navigation({ path, onChoose }: { path: string; onChoose: () => void }) {
   const status = useStatus().data;
-  const problems = status?.Conditions.filter((one) => one.Severity !== "note").length ?? 0;
   const hidden = [
     (SITE || !may("admin")) && link("users"),
     (SITE || !status?.Overview?.IsHub) && link("fleet"),
@@ -168,12 +198,7 @@ function Navigation({ path, onChoose }: { path: string; onChoose: () => void }) 
               >
                 <Icon />
                 {label}
-                {href === link("") && problems > 0 && (
-                  <span class={`count ${status?.Verdict}`}>
-                    {problems}
-                    <span class="hidden"> problems</span>
-                  </span>
-                )}
+                {href === link("") && <ProblemCount />}
               </a>
             ))}
         </div>
@@ -216,21 +241,22 @@ function useDoubt(): string {
 
 function Connection() {
   const isOld = useDoubt();
-  if (lostSince.value) return <span class="pulse critical">Offline</span>;
+  if (lost.value) return <span class="pulse critical">Offline</span>;
   return isOld ? <span class="pulse warning">Stale</span> : <span class="pulse good">Live</span>;
 }
 
 function Banner() {
   const reason = useDoubt();
-  if (!lostSince.value && !reason) return null;
+  if (!lost.value && !reason) return null;
   return (
     <div class="banner">
-      {lostSince.value ? (
+      {lost.value ? (
         <Notice tone="critical">
-          <b>The connection{SITE && ` to ${SITE}`} is lost.</b> This is how things stood at{" "}
-          {clock(lostSince.value)}. The page keeps trying; if that takes long,{" "}
+          <b>The connection{SITE && ` to ${SITE}`} is lost.</b>{" "}
+          {lost.value.heardAt > 0 && `This is how things stood at ${clock(lost.value.heardAt)}. `}
+          {SITE && <LastSeen />}The page keeps trying; if that takes long,{" "}
           {SITE ? (
-            <a href={link("fleet")}>see when the site was last heard of</a>
+            <a href={link("fleet")}>look at the fleet</a>
           ) : (
             "reload it or open another manager’s address"
           )}

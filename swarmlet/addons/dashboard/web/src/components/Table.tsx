@@ -12,7 +12,7 @@ export const PAGE_ROWS = 100;
 
 export interface Column<T> {
   title: string;
-  /** What is searched and sorted, and shown if there is no *cell*. Buttons have none. */
+  /** What is searched and sorted, and shown if there is no *cell*. Buttons and times have none. */
   value?: (row: T) => string | number;
   /** What is sorted, if not *value*. */
   rank?: (row: T) => number;
@@ -102,9 +102,9 @@ export function Table<T>(props: TableProps<T>) {
         <table aria-label={label}>
           <thead>
             <tr>
-              {columns.map(({ title, value }) => (
+              {columns.map(({ title, value, rank }) => (
                 <th key={title} scope="col" aria-sort={title === order.by ? direction : undefined}>
-                  {value ? (
+                  {(value ?? rank) ? (
                     <button type="button" onClick={() => sortBy(title)}>
                       {title}
                       {title === order.by && (order.sign > 0 ? <ArrowUp /> : <ArrowDown />)}

@@ -3,11 +3,17 @@
 import { Play, SquareTerminal, Unplug } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { call, openSocket, path } from "../api/client.ts";
+import { splitWords } from "../lib/words.ts";
 import { useSubmit } from "./Action.tsx";
 import { VERBATIM } from "./basics.tsx";
 
 const DEFAULT_COMMAND = ["sh", "-c", "command -v bash >/dev/null && exec bash || exec sh"];
 const COLOURS = { background: "#0d1017", foreground: "#dfe3ec", cursor: "#8b93ff" };
+
+/** Ctrl+V and Ctrl+C are the shell's own keys. */
+const KEYS = navigator.platform.startsWith("Mac")
+  ? "⌘V pastes, ⌘C copies"
+  : "Ctrl+Shift+V pastes, Ctrl+Insert copies";
 
 /** xterm.js has no option for the nonce that the security policy asks of its style elements. */
 function withNonce(act: () => void): void {
@@ -36,7 +42,7 @@ async function start(
   const { Terminal, FitAddon } = await import("../lazy/xterm.ts").catch(() => {
     throw new Error("the terminal cannot be loaded; reload the page");
   });
-  const words = form.command?.trim().split(/\s+/).filter(Boolean) ?? [];
+  const words = splitWords(form.command ?? "");
   const terminal = new Terminal({
     fontFamily: getComputedStyle(element).fontFamily,
     fontSize: 13,
@@ -55,6 +61,7 @@ async function start(
     Env: ["TERM=xterm-256color"],
     ConsoleSize: [terminal.rows, terminal.cols],
     Tty: true,
+    HangUp: true,
     AttachStdin: true,
     AttachStdout: true,
     AttachStderr: true,
@@ -65,7 +72,7 @@ async function start(
 
   const socket = openSocket(path`/exec/${Id}/start`);
   const encoder = new TextEncoder();
-  const resizes = new ResizeObserver(() => fit.fit());
+  const resizes = new ResizeObserver(() => element.offsetParent && fit.fit());
   socket.onmessage = ({ data }) => terminal.write(new Uint8Array(data));
   socket.onopen = () => {
     terminal.onData(
@@ -97,8 +104,8 @@ async function start(
   };
 }
 
-/** *container* is "" unless the task runs. */
-export function TaskTerminal({ container }: { container: string }) {
+/** *container* is "" unless the task runs. A terminal that is hidden stays connected. */
+export function TaskTerminal({ container, isShown }: { container: string; isShown: boolean }) {
   const screen = useRef<HTMLDivElement>(null);
   const session = useRef<Session | undefined>(undefined);
   const [state, setState] = useState({ isConnected: false, ending: "" });
@@ -114,8 +121,8 @@ export function TaskTerminal({ container }: { container: string }) {
   useEffect(() => () => session.current?.dispose(), []);
   return (
     <>
-      {failure}
-      <div class="card terminal-card">
+      {isShown && failure}
+      <div class="card terminal-card" hidden={!isShown}>
         <form class="toolbar" onSubmit={onSubmit}>
           <input
             name="command"
@@ -133,7 +140,9 @@ export function TaskTerminal({ container }: { container: string }) {
             {state.isConnected ? "Disconnect" : "Connect"}
           </button>
           <span class="muted small grow" role="status">
-            {state.isConnected ? "Connected. Shift+Tab leaves the terminal." : state.ending}
+            {state.isConnected
+              ? `Connected. ${KEYS}, and Shift+Tab leaves the terminal.`
+              : state.ending}
           </span>
           <label class="check">
             <input type="checkbox" name="screenReader" disabled={state.isConnected} />
@@ -145,7 +154,7 @@ export function TaskTerminal({ container }: { container: string }) {
           {!state.isConnected && !state.ending && !isBusy && (
             <p>
               <SquareTerminal />
-              Connect to run a shell inside this task’s container.
+              Connect to run a shell inside this task’s container. It ends when you leave the task.
             </p>
           )}
         </div>

@@ -1,11 +1,21 @@
 /** The small parts that all pages are made of. */
 
-import { Check, CircleAlert, Copy, Info, type LucideIcon, TriangleAlert } from "lucide-preact";
+import {
+  Check,
+  CircleAlert,
+  CircleCheck,
+  Copy,
+  Info,
+  type LucideIcon,
+  SearchX,
+  TriangleAlert,
+} from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useEffect, useId, useState } from "preact/hooks";
 import { type Live, now } from "../api/live.ts";
 import type { Labels } from "../api/types.ts";
 import { date, percent, relative, sentence } from "../lib/format.ts";
+import { link } from "../lib/links.ts";
 import { SITE } from "../lib/site.ts";
 import type { State } from "../lib/swarm.ts";
 
@@ -24,10 +34,12 @@ interface PageProps extends Parent {
   subtitle?: ComponentChildren;
   parent?: [label: string, href: string];
   state?: State;
+  /** In place of *state*. */
+  badge?: ComponentChildren;
   actions?: ComponentChildren;
 }
 
-export function Page({ title, subtitle, parent, state, actions, children }: PageProps) {
+export function Page({ title, subtitle, parent, state, badge, actions, children }: PageProps) {
   useTitle(title);
   return (
     <div class="page">
@@ -40,7 +52,7 @@ export function Page({ title, subtitle, parent, state, actions, children }: Page
           )}
           <div class="row">
             <h1>{title}</h1>
-            {state && <Badge {...state} />}
+            {state ? <Badge {...state} /> : badge}
           </div>
           {subtitle && <p class="muted">{subtitle}</p>}
         </div>
@@ -120,7 +132,12 @@ export function Copyable({ text: given, what = "command" }: { text: string; what
   );
 }
 
-const NOTICE_ICONS = { neutral: Info, warning: TriangleAlert, critical: CircleAlert };
+const NOTICE_ICONS = {
+  good: CircleCheck,
+  neutral: Info,
+  warning: TriangleAlert,
+  critical: CircleAlert,
+};
 
 export function Notice({ tone, children }: Parent & { tone: keyof typeof NOTICE_ICONS }) {
   const Icon = NOTICE_ICONS[tone];
@@ -129,6 +146,23 @@ export function Notice({ tone, children }: Parent & { tone: keyof typeof NOTICE_
       <Icon />
       <div>{children}</div>
     </div>
+  );
+}
+
+/** A notice with the daemon's messages, if there are any. */
+export function Notes(props: { tone: "neutral" | "warning"; title?: string; texts: string[] }) {
+  if (!props.texts.length) return null;
+  return (
+    <Notice tone={props.tone}>
+      {props.title && <b>{props.title}</b>}
+      <ul class="notes">
+        {props.texts.map((text) => (
+          <li key={text}>
+            <Message text={text} />
+          </li>
+        ))}
+      </ul>
+    </Notice>
   );
 }
 
@@ -141,6 +175,15 @@ export function Empty(props: Parent & { icon: LucideIcon; title: string }) {
       <h2>{props.title}</h2>
       {props.children}
     </div>
+  );
+}
+
+export function Gone({ what }: { what: string }) {
+  return (
+    <Empty icon={SearchX} title={`There is no such ${what}`}>
+      <p>It may have been removed. The history says who has removed what.</p>
+      <a href={link("history")}>Show the history</a>
+    </Empty>
   );
 }
 
@@ -166,7 +209,7 @@ export function Loaded<T>(props: { from: Live<T>; children: (data: T) => Compone
       <p>
         <Message text={error.message} />
       </p>
-      {!titles[error.status] && <p>The page keeps trying by itself.</p>}
+      {(error.status === 0 || error.status >= 500) && <p>The page keeps trying by itself.</p>}
     </Empty>
   );
 }

@@ -2,9 +2,10 @@
 
 import { CircleAlert, Info, TriangleAlert } from "lucide-preact";
 import { useState } from "preact/hooks";
-import { type Live, useNodes, useServices } from "../api/live.ts";
-import type { Condition, Difference, Service, Task } from "../api/types.ts";
-import { capitalized, imageName } from "../lib/format.ts";
+import { path } from "../api/client.ts";
+import { type Live, useConditions, useLive, useNodes, useServices } from "../api/live.ts";
+import type { Condition, Difference, DrainPlan, Node, Service, Task } from "../api/types.ts";
+import { capitalized, fieldName, fieldValue, imageName } from "../lib/format.ts";
 import { link, siteLink, useQuery } from "../lib/links.ts";
 import { SITE } from "../lib/site.ts";
 import * as swarm from "../lib/swarm.ts";
@@ -15,14 +16,18 @@ const SEVERITY_ICONS = { note: Info, warning: TriangleAlert, critical: CircleAle
 const FIRST_CONDITIONS = 8;
 
 /** The view that tells more about a condition, if there is one. */
-export function viewOf({ Kind, Subject }: Condition): string | undefined {
-  if (/^(node|manager)-/.test(Kind) && Subject) return link("nodes", Subject);
-  if (/^(service|job|update|port)-/.test(Kind) && Subject) return link("services", Subject);
+export function viewOf(condition: Condition): string | undefined {
+  const [{ Kind, Subject }, kind] = [condition, swarm.subjectOf(condition)];
+  if (Kind.startsWith("route-")) return link("routes");
+  if (Subject && (kind === "node" || kind === "service" || kind === "stack" || kind === "volume")) {
+    return link(`${kind}s`, Subject);
+  }
+  if (kind === "backup") return link("backups");
+  if (kind === "alert") return link("alerts");
   if (!SITE && Kind === "rollout-halted") return link("fleet", Subject);
-  if (!SITE && Kind === "site-unwell") return siteLink(Subject);
+  if (!SITE && Kind === "site-unwell") return siteLink(Subject.split("/")[0] ?? "");
   if (!SITE && Kind === "site-silent") return link("fleet");
-  if (Kind.startsWith("volume-")) return link("volumes");
-  return /^(certificate|floating)/.test(Kind) ? link("routes") : undefined;
+  return /^(certificate|floating|ingress)/.test(Kind) ? link("routes") : undefined;
 }
 
 export function Conditions({ conditions }: { conditions: Condition[] }) {
@@ -56,6 +61,34 @@ export function Conditions({ conditions }: { conditions: Condition[] }) {
   );
 }
 
+/** The conditions of which one of these views, or one below it, tells more. */
+export function OwnConditions({ view }: { view: string | string[] }) {
+  const isOwn = (href = "") => [view].flat().some((one) => `${href}/`.startsWith(`${one}/`));
+  const own = useConditions().filter((one) => isOwn(viewOf(one)));
+  if (!own.length) return null;
+  return (
+    <div class="card">
+      <Conditions conditions={own} />
+    </div>
+  );
+}
+
+export function useDrainPlan(node: Node): Live<DrainPlan> {
+  return useLive(path`/swarmlet/nodes/${node.ID}/drain`, { watched: true, every: 3 });
+}
+
+export function NodeBadge({ node }: { node: Node }) {
+  const conditions = useConditions();
+  const isDrained = node.Spec.Availability === "drain" && !node.Witness;
+  return isDrained ? <DrainBadge node={node} /> : <Badge {...swarm.nodeState(node, conditions)} />;
+}
+
+function DrainBadge({ node }: { node: Node }) {
+  const { data, error } = useDrainPlan(node);
+  const isDraining = data ? data.Waiting.length > 0 : !error;
+  return <Badge {...swarm.nodeState(node, useConditions(), isDraining)} />;
+}
+
 export function Replicas({ services }: { services: Service[] }) {
   const steady = services.filter((one) => !swarm.isJob(one)).map((one) => one.ServiceStatus);
   if (!steady.length) {
@@ -80,6 +113,7 @@ export const ServiceLink = ({ name }: { name: string }) => (
 export const NodeLink = ({ name }: { name: string }) => <a href={link("nodes", name)}>{name}</a>;
 
 export function ServiceTable(props: { services: Service[]; isSearchable?: boolean }) {
+  const conditions = useConditions();
   return (
     <Table
       label="services"
@@ -94,8 +128,8 @@ export function ServiceTable(props: { services: Service[]; isSearchable?: boolea
         },
         {
           title: "State",
-          value: (one) => swarm.serviceState(one).label,
-          cell: (one) => <Badge {...swarm.serviceState(one)} />,
+          value: (one) => swarm.serviceState(one, conditions).label,
+          cell: (one) => <Badge {...swarm.serviceState(one, conditions)} />,
         },
         {
           title: "Tasks",
@@ -107,9 +141,10 @@ export function ServiceTable(props: { services: Service[]; isSearchable?: boolea
         { title: "Ports", value: (one) => swarm.portsOf(one).join(", ") },
         {
           title: "Updated",
-          value: (one) => -Date.parse(one.UpdatedAt),
+          rank: (one) => -Date.parse(one.UpdatedAt),
           cell: (one) => <Time at={one.UpdatedAt} />,
         },
+        { title: "Reason", value: (one) => one.ServiceStatus.Reason ?? "", look: "wide" },
       ]}
     />
   );
@@ -164,7 +199,7 @@ export function TaskTable({ tasks }: { tasks: Live<Task[]> }) {
               },
               {
                 title: "Since",
-                value: (row) => since(row.task),
+                rank: (row) => since(row.task),
                 cell: (row) => <Time at={row.task.Status.Timestamp} />,
               },
               { title: "Error", value: (row) => row.task.Status.Err ?? "", look: "wide" },
@@ -187,19 +222,15 @@ export function TaskTable({ tasks }: { tasks: Live<Task[]> }) {
   );
 }
 
-/** Beginnings of a field's path that say nothing, and the long end of a digest. */
-const PREFIXES = /^(TaskTemplate\.|ContainerSpec\.|Mode\.Replicated\.|Swarmlet\.)+/;
-const shortened = (value: string) => value.replace(/@sha256:(\w{8})\w+/, "@$1");
-
 export function Differences({ differences }: { differences: Difference[] }) {
   return (
     <ul class="differences">
       {differences.map(({ Field, Old, New }) => (
         <li key={Field}>
-          <span>{Field.replace(PREFIXES, "")}</span>
-          {Old && <del>{shortened(Old)}</del>}
-          {Old && New && <span class="muted">→</span>}
-          {New && <ins>{shortened(New)}</ins>}
+          <span>{fieldName(Field)}</span>
+          {Old && Old !== New && <del>{fieldValue(Field, Old)}</del>}
+          {Old && New && <span class="muted">{Old === New ? "changed" : "→"}</span>}
+          {New && Old !== New && <ins>{fieldValue(Field, New)}</ins>}
         </li>
       ))}
     </ul>

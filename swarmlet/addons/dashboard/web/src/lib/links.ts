@@ -12,6 +12,7 @@ type Section =
   | "tasks"
   | "nodes"
   | "volumes"
+  | "backups"
   | "routes"
   | "alerts"
   | "history"

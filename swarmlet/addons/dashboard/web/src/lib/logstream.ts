@@ -3,14 +3,17 @@
 export interface LogLine {
   time: string;
   task: string;
+  /** The name of a sidecar; "" for the task's own container. */
+  container: string;
   isError: boolean;
   text: string;
 }
 
 const FRAME_HEAD_BYTES = 8;
 const STDERR = 2;
-/** Longer lines are cut, since a few of them would freeze the page. */
+/** Longer lines are drawn cut, since a few of them would freeze the page. */
 export const LINE_CHARACTERS_MAX = 4000;
+const BEFORE_MATCH = 100;
 const LINE = /^(\d{4}-\S+) (\S*) (.*)$/s;
 // biome-ignore lint/suspicious/noControlCharactersInRegex: it removes the terminal's escapes
 const ESCAPES = /\x1b\[[0-?]*[ -/]*[@-~]|[\x00-\x08\x0b-\x1f\x7f\u202a-\u202e\u2066-\u2069]/g;
@@ -50,7 +53,19 @@ export class LogReader {
 function parse(line: string, isError: boolean): LogLine {
   const [, time = "", details = "", whole = line] = line.match(LINE) ?? [];
   const task = details.match(/(?:^|,)com\.docker\.swarm\.task\.id=(\w+)/)?.[1] ?? "";
-  const text = whole.replace(/\n$/, "").replace(ESCAPES, "");
-  const isLong = text.length > LINE_CHARACTERS_MAX;
-  return { time, task, isError, text: isLong ? `${text.slice(0, LINE_CHARACTERS_MAX)}…` : text };
+  const container = details.match(/(?:^|,)swarmlet\.container=([^,]+)/)?.[1] ?? "";
+  return { time, task, container, isError, text: whole.replace(/\n$/, "").replace(ESCAPES, "") };
+}
+
+/** What the API's `places` calls the log that has *line*. */
+export const sourceOf = (line: LogLine) => line.task.slice(0, 12) + line.container;
+
+/** The part of a long line that has *sought*. It says how much is left out. */
+export function shortened(text: string, sought: string): string {
+  if (text.length <= LINE_CHARACTERS_MAX) return text;
+  const found = text.toLowerCase().indexOf(sought.toLowerCase());
+  const start = Math.max(0, found - BEFORE_MATCH);
+  const end = Math.min(start + LINE_CHARACTERS_MAX, text.length);
+  const mark = (count: number) => (count ? `[… ${count} characters …]` : "");
+  return mark(start) + text.slice(start, end) + mark(text.length - end);
 }

@@ -1,6 +1,6 @@
 /** What the pages derive from the API's documents. */
 
-import type { Difference, Node, Service, ServiceSpec, Task } from "../api/types.ts";
+import type { Condition, Difference, Node, Service, ServiceSpec, Task } from "../api/types.ts";
 import { capitalized, compareText } from "./format.ts";
 
 export const STACK = "com.docker.stack.namespace";
@@ -25,46 +25,90 @@ export function modeOf({ Spec: { Mode } }: Service): string {
   return Mode.GlobalJob ? "Global job" : "Job";
 }
 
-export function serviceState(service: Service): State {
-  const { RunningTasks, DesiredTasks, CompletedTasks, FailedTasks } = service.ServiceStatus;
-  const update = service.UpdateStatus?.State ?? "";
-  if (isJob(service)) {
-    if (FailedTasks) return { tone: "critical", label: "Failed" };
-    if (RunningTasks) return { tone: "busy", label: "Running" };
-    return { tone: "neutral", label: CompletedTasks ? "Completed" : "Waiting" };
-  }
-  if (update === "updating") return { tone: "busy", label: "Updating" };
-  if (update === "rollback_started") return { tone: "busy", label: "Rolling back" };
-  if (DesiredTasks === 0) return { tone: "neutral", label: "Stopped" };
-  if (RunningTasks === 0) return { tone: "critical", label: "Down" };
-  if (update.endsWith("paused")) return { tone: "warning", label: "Update paused" };
-  if (RunningTasks < DesiredTasks) return { tone: "warning", label: "Degraded" };
-  return { tone: "good", label: "Running" };
+/** The daemon has judged it. This only chooses the colour and the words. */
+export function serviceState(service: Service, conditions: Condition[]): State {
+  return withConditions(ownState(service), conditions, "service", service.Spec.Name);
+}
+
+function ownState(service: Service): State {
+  const { State, Severity, RunningTasks, DesiredTasks } = service.ServiceStatus;
+  if (!State) return { tone: "neutral", label: `${RunningTasks} of ${DesiredTasks}` };
+  const label = capitalized(State.replace("-", " "));
+  if (Severity) return { tone: Severity === "note" ? "busy" : Severity, label };
+  if (State !== "running") return { tone: "neutral", label };
+  return { tone: isJob(service) ? "busy" : "good", label };
 }
 
 export const WORST_FIRST: Tone[] = ["critical", "warning", "busy", "good", "neutral"];
 
 export function worst(states: State[]): State {
   const rank = (state: State) => WORST_FIRST.indexOf(state.tone);
-  return states.toSorted((a, b) => rank(a) - rank(b))[0] ?? { tone: "neutral", label: "None" };
+  return states.toSorted((a, b) => rank(a) - rank(b))[0] ?? { tone: "neutral", label: "Empty" };
 }
 
-export function stackState(services: Service[]): State {
-  const state = worst(services.map(serviceState));
+export function stackState(services: Service[], conditions: Condition[]): State {
+  const state = worst(services.map((one) => serviceState(one, conditions)));
   const runsPartly = services.some((one) => one.ServiceStatus.RunningTasks > 0);
   return state.tone === "critical" && runsPartly ? { tone: "warning", label: "Degraded" } : state;
 }
 
-export function nodeState(node: Node): State {
+/** What a badge calls a condition whose kind does not say it. */
+const LABELS: Record<string, string> = {
+  "node-down": "Not connected",
+  "node-disk": "Disk problem",
+  "node-memory": "Low on memory",
+  "node-clock": "Wrong clock",
+  "node-shutdown": "Shutting down",
+  "node-version": "Other version",
+  "service-crash-loop": "Crash loop",
+  "route-errors": "Answers with errors",
+  "route-unserved": "Route not served",
+  "port-taken": "Port taken",
+  "job-missed": "Missed a run",
+  "stack-unfinished": "Deployment failed",
+  "stack-drift": "Drifted",
+  "volume-full": "Nearly full",
+  "volume-damaged": "Damaged",
+  "volume-growth": "Has not grown",
+  "volume-split": "Split",
+};
+
+/** The kind of object that is the subject of a condition. */
+export function subjectOf({ Kind }: Condition): string {
+  const [word = ""] = Kind.split("-");
+  return { manager: "node", job: "service", port: "service", route: "service" }[word] ?? word;
+}
+
+/** No badge may look better than the verdict's worst condition of that object. */
+export function withConditions(own: State, all: Condition[], kind: string, name: string): State {
+  const states = all
+    .filter((one) => one.Severity !== "note" && one.Subject === name && subjectOf(one) === kind)
+    .map((one) => ({ tone: one.Severity as Tone, label: LABELS[one.Kind] ?? "Needs attention" }));
+  return worst([own, ...states]);
+}
+
+/** *isDraining*: its tasks or volumes have not all left yet. */
+export function nodeState(node: Node, conditions: Condition[], isDraining = false): State {
+  const { Availability } = node.Spec;
+  const drain = isDraining ? "Draining" : "Drained";
+  const idle = node.Witness ? "" : { active: "", pause: "Paused", drain }[Availability];
+  const health = withConditions(nodeHealth(node), conditions, "node", nodeName(node));
+  if (!idle) return health;
+  if (health.tone === "good") return { tone: isDraining ? "busy" : "neutral", label: idle };
+  return { ...health, label: `${health.label}, ${idle.toLowerCase()}` };
+}
+
+function nodeHealth(node: Node): State {
   const { State } = node.Status;
   if (State === "down") return { tone: "critical", label: "Down" };
   if (State !== "ready") return { tone: "warning", label: capitalized(State) };
   if (node.ManagerStatus?.Reachability === "unreachable") {
     return { tone: "warning", label: "Unreachable" };
   }
-  if (node.Witness || node.Spec.Availability === "active") return { tone: "good", label: "Ready" };
-  return { tone: "neutral", label: node.Spec.Availability === "drain" ? "Drained" : "Paused" };
+  return { tone: "good", label: "Ready" };
 }
+
+export const isTroubled = (state: State) => state.tone === "critical" || state.tone === "warning";
 
 export function roleOf(node: Node): string {
   if (node.Witness) return "Witness";

@@ -16,9 +16,8 @@ import {
 } from "../components/basics.tsx";
 import { Table } from "../components/Table.tsx";
 import { Conditions } from "../components/tables.tsx";
-import { capitalized, duration } from "../lib/format.ts";
+import { capitalized, duration, SECOND } from "../lib/format.ts";
 
-const SECOND = 1e9;
 const TONES = { active: "good", silenced: "neutral", failing: "critical" } as const;
 
 export function Alerts() {
@@ -200,7 +199,7 @@ function Actions({ alert: { Name, Receiver, Silences } }: { alert: Alert }) {
           </p>
         </Action>
       )}
-      {Silences.length ? (
+      {Silences.length > 0 && (
         <Action
           key="end"
           label="End silence"
@@ -210,7 +209,8 @@ function Actions({ alert: { Name, Receiver, Silences } }: { alert: Alert }) {
         >
           <p>It reports all problems again.</p>
         </Action>
-      ) : (
+      )}
+      {Silences.every((one) => one.Condition) && (
         <Action
           key="begin"
           label="Silence"

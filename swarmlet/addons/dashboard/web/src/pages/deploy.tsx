@@ -1,28 +1,42 @@
-/** Deploys a Compose file after showing its plan. deploy.py describes the request and its lines. */
+/** Edits a Compose file, shows its plan, and submits it. The stack's page follows the deployment. */
 
-import { effect, signal } from "@preact/signals";
-import { FileUp, ListChecks, Lock, Paperclip, Rocket, X } from "lucide-preact";
+import { FileUp, FolderUp, ListChecks, Lock, Paperclip, Rocket, X } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { useLocation } from "preact-iso/router";
-import { may, open, user } from "../api/client.ts";
-import { reload } from "../api/live.ts";
-import type { Change, Plan } from "../api/types.ts";
+import { type ApiError, call, may, path } from "../api/client.ts";
+import { type Report, storeDraft, storedDraft, submit } from "../api/deploying.ts";
+import { type Live, reload, useStacks } from "../api/live.ts";
+import type { Change, Plan, StackSource } from "../api/types.ts";
 import { Action, tell, useSubmit } from "../components/Action.tsx";
 import {
   Badge,
   Empty,
   Field,
+  Loaded,
   Message,
+  Notes,
   Notice,
   Page,
   Section,
   VERBATIM,
 } from "../components/basics.tsx";
+import { Editor } from "../components/Editor.tsx";
+import {
+  type Attachment,
+  BLANK,
+  base64Of,
+  type Draft,
+  draftOf,
+  textOf,
+  withAttachment,
+} from "../lib/drafts.ts";
+import { findingsIn } from "../lib/findings.ts";
 import { plural } from "../lib/format.ts";
-import { link } from "../lib/links.ts";
-import { SITE } from "../lib/site.ts";
+import { link, useQuery } from "../lib/links.ts";
+import { useSchedule } from "./backups.tsx";
 
 const FILE_BYTES_MAX = 1 << 20;
+const ATTACHMENTS_MAX = 100;
 const EXAMPLE = `services:
   web:
     image: nginx:1.27
@@ -35,258 +49,330 @@ const VERBS = {
   remove: { tone: "critical", label: "Remove" },
 } as const;
 
-const BLANK = {
-  Name: "",
-  Compose: "",
-  Variables: "",
-  Files: {} as Record<string, string>,
-  Prune: false,
-};
-type Draft = typeof BLANK;
-
-/** It outlives the view, but is not stored: it may have secrets. */
-const draft = signal(BLANK);
-effect(() => {
-  if (!user.value) draft.value = BLANK;
-});
-
-function edit(change: Partial<Draft>): void {
-  draft.value = { ...draft.value, ...change };
+/** What the form has until the user changes it, and why that is not the stack's source. */
+interface Start {
+  draft: Draft;
+  remark?: string;
 }
 
-interface Report {
-  /** What it is the report of. */
-  of: Draft;
-  notes: string[];
-  changed: Change[];
-  plan?: Plan;
-  deployed?: string;
-}
-
-/** Tells *show* the report as it grows, and returns it. Throws if it ends in an error. */
-async function submit(of: Draft, confirmed: string, show: (report: Report) => void) {
-  const response = await open("POST", "/ui/api/stack", { ...of, Site: SITE, Confirmed: confirmed });
-  const body = (response.body as ReadableStream).pipeThrough(new TextDecoderStream()).getReader();
-  let report: Report = { of, notes: [], changed: [] };
-  for (let rest = ""; !report.plan && !report.deployed;) {
-    const piece = await body.read().catch(() => undefined);
-    if (!piece || piece.done) {
-      throw new Error(
-        "the connection was lost; show the plan again to see what remains to be done",
-      );
-    }
-    const lines = (rest + piece.value).split("\n");
-    rest = lines.pop() ?? "";
-    for (const line of lines.filter((one) => one.endsWith("}")).map((one) => JSON.parse(one))) {
-      if (line.Error) throw new Error(line.Error);
-      report = {
-        of,
-        notes: [...new Set(report.notes.concat(line.Note ?? []))],
-        changed: report.changed.concat(line.Changed ?? []),
-        plan: line.Plan,
-        deployed: line.Deployed,
-      };
-      show(report);
-    }
+async function startOf(stack: string, revision: string): Promise<Start> {
+  const draft = { ...BLANK, Name: stack };
+  if (!stack) return { draft };
+  try {
+    const query = revision && path`?revision=${revision}`;
+    const source = await call<StackSource>("GET", path`/swarmlet/stacks/${stack}/source` + query);
+    if (source.Format === "compose") return { draft: draftOf(stack, source) };
+    return { draft, remark: "it was deployed from Kubernetes manifests; use `swarmlet apply`" };
+  } catch (thrown) {
+    if ((thrown as ApiError).status !== 404) throw thrown;
+    return { draft, remark: `the swarm does not have the file of ${stack}; open or paste it here` };
   }
-  return report;
 }
 
 export function Deploy() {
-  const { query, route } = useLocation();
-  const [report, setReport] = useState<Report | undefined>(undefined);
-  const [isDeploying, setDeploying] = useState(false);
-  const [error, setError] = useState("");
-  const outcome = useRef<HTMLDivElement>(null);
-  useEffect(() => {
-    if (query.stack) edit({ Name: query.stack });
-  }, [query.stack]);
-  const { onSubmit, isBusy, failure } = useSubmit(async () => {
-    setReport(undefined);
-    setError("");
-    await submit(draft.value, "", setReport).finally(() => outcome.current?.focus());
-  });
-  const deploy = async ({ of, notes: seen }: Report, plan: Plan) => {
-    setDeploying(true);
-    try {
-      const { deployed, notes } = await submit(of, plan.Digest, setReport);
-      if (!deployed) return;
-      await reload();
-      tell({
-        done: `deployed ${deployed}`,
-        warnings: notes.filter((one) => !seen.includes(one) && !one.startsWith("waiting for")),
-      });
-      if (location.pathname === link("deploy")) route(link("stacks", deployed));
-      draft.value = BLANK;
-    } catch (thrown) {
-      setError((thrown as Error).message);
-      setReport((last) => last && { ...last, plan: undefined });
-    } finally {
-      setDeploying(false);
-    }
-  };
-  // A plan is only good for the text that it was made of.
-  const current = report?.of === draft.value || isDeploying ? report : undefined;
-  const plan = isDeploying ? undefined : current?.plan;
-  const page = { title: "Deploy a stack", parent: ["Stacks", link("stacks")] as [string, string] };
-  if (!may("admin")) {
-    return (
-      <Page {...page}>
+  const [[stack], [revision]] = [useQuery("stack"), useQuery("revision")];
+  return (
+    <Page
+      title={stack ? `Edit ${stack}` : "Deploy a stack"}
+      parent={stack ? [stack, link("stacks", stack)] : ["Stacks", link("stacks")]}
+      subtitle={may("admin") && "Nothing changes until you have seen the plan and confirmed it."}
+    >
+      {may("admin") ? (
+        <Loader key={`${stack} ${revision}`} stack={stack} revision={revision} />
+      ) : (
         <Empty icon={Lock} title="Only admins may deploy">
           <p>A Compose file can give a container full access to its node.</p>
         </Empty>
-      </Page>
-    );
-  }
-  return (
-    <Page {...page} subtitle="Nothing changes until you have seen the plan and confirmed it.">
-      <div class="split">
-        <form class="card stack padded" onSubmit={onSubmit}>
-          <Fields onError={setError} />
-          <div class="row end">
-            <button
-              type="submit"
-              class={plan ? undefined : "primary"}
-              aria-busy={isBusy}
-              disabled={isDeploying}
-            >
-              <ListChecks />
-              Show the plan
-            </button>
-          </div>
-        </form>
-        <div ref={outcome} class="stack" tabIndex={-1} aria-live="polite">
-          {failure}
-          {error && (
-            <Notice tone="critical">
-              <Message text={error} />
-            </Notice>
-          )}
-          {current && plan && <PlanView plan={plan} onConfirm={() => deploy(current, plan)} />}
-          {(isDeploying || (current && !plan && current.changed.length > 0)) && (
-            <Section title={isDeploying ? "Deploying…" : "What was changed"}>
-              <ChangeList changes={current?.changed ?? []} />
-            </Section>
-          )}
-          {!!current?.notes.length && (
-            <Notice tone="neutral">
-              <ul class="notes">
-                {current.notes.map((note) => (
-                  <li key={note}>
-                    <Message text={note} />
-                  </li>
-                ))}
-              </ul>
-            </Notice>
-          )}
-          {!plan && !isDeploying && !failure && !error && (
-            <Empty icon={ListChecks} title={isBusy ? "Making the plan…" : "The plan appears here"}>
-              <p>It lists what would be created, updated and removed.</p>
-            </Empty>
-          )}
-        </div>
-      </div>
+      )}
     </Page>
   );
 }
 
-async function base64Of(file: File): Promise<string> {
-  const data = new Uint8Array(await file.arrayBuffer());
-  return btoa(Array.from(data, (byte) => String.fromCharCode(byte)).join(""));
+function Loader({ stack, revision }: { stack: string; revision: string }) {
+  const [start, setStart] = useState<Live<Start>>({});
+  useEffect(() => {
+    startOf(stack, revision).then(
+      (data) => setStart({ data }),
+      (error) => setStart({ error }),
+    );
+  }, []);
+  return <Loaded from={start}>{(data) => <Form stack={stack} start={data} />}</Loaded>;
 }
 
-function Fields({ onError }: { onError: (text: string) => void }) {
-  const { Name, Compose, Variables, Files, Prune } = draft.value;
+function Form({ stack, start }: { stack: string; start: Start }) {
+  const { route } = useLocation();
+  const [draft, setDraft] = useState(() => storedDraft(stack) ?? start.draft);
+  useEffect(() => storeDraft(stack, draft === start.draft ? undefined : draft), [draft]);
+  const [report, setReport] = useState<(Report & { of: Draft }) | undefined>(undefined);
+  const outcome = useRef<HTMLDivElement>(null);
+  const isFollowed = useStacks().data?.some((one) => one.Name === draft.Name && one.Follow);
+
+  const send = async (confirmed = "") => {
+    const answer = await submit(draft, confirmed);
+    if (!answer.submitted) return setReport({ ...answer, of: draft });
+    const { Name, ID } = answer.submitted;
+    // If it fails, the stack's page leads back to this draft.
+    storeDraft(stack);
+    storeDraft(Name, ID ? { ...draft, Name } : undefined);
+    if (!ID) await reload().then(() => tell({ done: `deployed ${Name}` }));
+    route(link("stacks", Name) + (ID ? path`?deployment=${ID}` : ""));
+  };
+  const { onSubmit, isBusy } = useSubmit(async () => {
+    setReport(undefined);
+    await send();
+    outcome.current?.focus({ preventScroll: true });
+    outcome.current?.scrollIntoView({ block: "nearest" });
+  });
+  // A plan is only good for the text that it was made of.
+  const plan = report?.of === draft ? report.plan : undefined;
+  const isOvertaken = draft.revision > 0 && draft.revision !== start.draft.revision;
+  return (
+    <div class="split">
+      <form class="card stack padded" onSubmit={onSubmit}>
+        {start.remark && !draft.Compose && (
+          <Notice tone="neutral">
+            <Message text={start.remark} />
+          </Notice>
+        )}
+        {isOvertaken && (
+          <Notice tone="warning">
+            Your draft began with revision {draft.revision}. Discard it to edit revision{" "}
+            {start.draft.revision}.
+          </Notice>
+        )}
+        {isFollowed && (
+          <Notice tone="warning">
+            This stack follows a source, whose next change replaces what you deploy here.
+          </Notice>
+        )}
+        <Fields draft={draft} setDraft={setDraft} report={report} isNew={!stack} />
+        <div class="row end">
+          {draft !== start.draft && (
+            <Action
+              label="Discard the draft"
+              title="Discard what you have typed?"
+              confirm="Discard"
+              isDestructive
+              run={async () => {
+                setDraft(start.draft);
+                setReport(undefined);
+                return {};
+              }}
+            />
+          )}
+          <button type="submit" class={plan ? undefined : "primary"} aria-busy={isBusy}>
+            <ListChecks />
+            Show the plan
+          </button>
+        </div>
+      </form>
+      <div ref={outcome} class="stack" tabIndex={-1} aria-live="polite">
+        {report?.error && (
+          <Notice tone="critical">
+            <Message text={report.error} />
+          </Notice>
+        )}
+        {(plan || report?.error) && <Notes tone="warning" texts={report?.notes ?? []} />}
+        {plan && <PlanView plan={plan} onConfirm={() => send(plan.Digest)} />}
+        {!plan && !report?.error && (
+          <Empty icon={ListChecks} title={isBusy ? "Making the plan…" : "The plan appears here"}>
+            <p>It lists what would be created, updated and removed.</p>
+          </Empty>
+        )}
+      </div>
+    </div>
+  );
+}
+
+interface FieldsProps {
+  draft: Draft;
+  setDraft: (change: (old: Draft) => Draft) => void;
+}
+
+function Fields(props: FieldsProps & { report?: Report; isNew: boolean }) {
+  const { draft, setDraft, report, isNew } = props;
+  const edit = (change: Partial<Draft>) => setDraft((old) => ({ ...old, ...change }));
   const typed = (name: keyof Draft) => (event: { currentTarget: { value: string } }) =>
     edit({ [name]: event.currentTarget.value });
-  const chosen =
-    (take: (file: File) => Promise<void>) => async (event: { currentTarget: HTMLInputElement }) => {
-      const files = [...(event.currentTarget.files ?? [])];
-      event.currentTarget.value = "";
-      for (const file of files) {
-        if (file.size > FILE_BYTES_MAX) onError(`the file ${file.name} is larger than 1 MiB`);
-        else await take(file);
-      }
-    };
-  const attach = async (file: File) => {
-    const data = await base64Of(file);
-    edit({ Files: { ...draft.value.Files, [file.name]: data } });
-  };
-  const detach = (name: string) =>
-    edit({ Files: Object.fromEntries(Object.entries(Files).filter(([one]) => one !== name)) });
+  const hasBackups = !!useSchedule().data;
+  const choice = (name: "Prune" | "Atomic" | "BackupFirst" | "KeepSecrets", label: string) => (
+    <label class="check">
+      <input
+        type="checkbox"
+        checked={draft[name]}
+        onChange={() => edit({ [name]: !draft[name] })}
+      />
+      {label}
+    </label>
+  );
   return (
     <>
+      {isNew && (
+        <Field
+          label="Stack name"
+          hint="A stack with this name is updated. Leave it empty to use the file’s own."
+        >
+          {(control) => (
+            <input {...control} {...VERBATIM} value={draft.Name} onInput={typed("Name")} />
+          )}
+        </Field>
+      )}
+      <FileEditor draft={draft} setDraft={setDraft} report={report} />
+      <Attachments draft={draft} setDraft={setDraft} />
       <Field
-        label="Stack name"
-        hint="A stack with this name is updated. Leave it empty to use the file’s own."
+        label="Variables"
+        hint="One on each line. They are added to those of an attached .env."
       >
-        {(control) => <input {...control} {...VERBATIM} value={Name} onInput={typed("Name")} />}
-      </Field>
-      <Field label="Compose file">
         {(control) => (
           <textarea
             {...control}
             {...VERBATIM}
-            rows={14}
-            wrap="off"
-            required
-            placeholder={EXAMPLE}
-            value={Compose}
-            onInput={typed("Compose")}
-          />
-        )}
-      </Field>
-      <div class="row">
-        <label class="button small">
-          <FileUp />
-          Open a file
-          <input
-            type="file"
-            class="hidden"
-            accept=".yaml,.yml"
-            onChange={chosen(async (file) => edit({ Compose: await file.text() }))}
-          />
-        </label>
-        <label class="button small">
-          <Paperclip />
-          Attach configs or secrets
-          <input type="file" class="hidden" multiple onChange={chosen(attach)} />
-        </label>
-        {Object.keys(Files).map((name) => (
-          <button
-            key={name}
-            type="button"
-            class="chip"
-            aria-label={`Remove ${name}`}
-            onClick={() => detach(name)}
-          >
-            <span>{name}</span>
-            <X />
-          </button>
-        ))}
-      </div>
-      <Field label="Variables" hint="Optional. One on each line, as in a .env file.">
-        {(control) => (
-          <textarea
-            {...control}
-            {...VERBATIM}
-            rows={2}
+            rows={Math.min(8, 1 + draft.Variables.split("\n").length)}
             wrap="off"
             placeholder="TAG=1.27"
-            value={Variables}
+            value={draft.Variables}
             onInput={typed("Variables")}
           />
         )}
       </Field>
-      <label class="check">
-        <input type="checkbox" checked={Prune} onChange={() => edit({ Prune: !Prune })} />
-        Remove what the file no longer has
-      </label>
+      <div class="options">
+        {choice("Prune", "Remove what the file no longer has")}
+        {choice("Atomic", "Roll the whole stack back if the deployment fails")}
+        {hasBackups && choice("BackupFirst", "Make a backup first")}
+        {!isNew && choice("KeepSecrets", "Keep the secrets that the stack has")}
+      </div>
     </>
   );
 }
 
-function PlanView({ plan, onConfirm }: { plan: Plan; onConfirm: () => void }) {
+/** The Compose file, or a stored file that it names. */
+function FileEditor({ draft, setDraft, report }: FieldsProps & { report?: Report }) {
+  const [main = ""] = draft.Paths;
+  const [chosen, choose] = useState("");
+  const editable = draft.attachments.filter(
+    (one) => one.isStored && textOf(one.data) !== undefined,
+  );
+  const other = editable.find((one) => one.path === chosen);
+  const file = other?.path ?? main;
+  const onInput = (text: string) =>
+    setDraft((old) => {
+      if (!other) return { ...old, Compose: text };
+      const data = base64Of(new TextEncoder().encode(text));
+      const attachments = old.attachments.map((one) =>
+        one.path === file ? { ...one, data } : one,
+      );
+      return { ...old, attachments };
+    });
+  return (
+    <div class="field">
+      <div class="section-head">
+        {editable.length ? (
+          <select
+            aria-label="File to edit"
+            value={file}
+            onChange={(event) => choose(event.currentTarget.value)}
+          >
+            {[main, ...editable.map((one) => one.path)].map((one) => (
+              <option key={one}>{one}</option>
+            ))}
+          </select>
+        ) : (
+          <b>Compose file</b>
+        )}
+        <small>Esc and then Tab leaves the editor.</small>
+      </div>
+      <Editor
+        key={file}
+        label={other?.path ?? "Compose file"}
+        example={other ? "" : EXAMPLE}
+        text={other ? (textOf(other.data) ?? "") : draft.Compose}
+        findings={[
+          ...findingsIn(file, [report?.error ?? ""], "critical"),
+          ...findingsIn(file, report?.notes ?? [], "warning"),
+        ]}
+        onInput={onInput}
+      />
+    </div>
+  );
+}
+
+function Attachments({ draft: { attachments }, setDraft }: FieldsProps) {
+  const change = (how: (all: Attachment[]) => Attachment[]) =>
+    setDraft((old) => ({ ...old, attachments: how(old.attachments) }));
+  const chosen =
+    (take: (file: File) => Promise<void>) => async (event: { currentTarget: HTMLInputElement }) => {
+      const files = [...(event.currentTarget.files ?? [])];
+      event.currentTarget.value = "";
+      const large = files.find((one) => one.size > FILE_BYTES_MAX);
+      if (large) return tell({ warnings: [`the file ${large.name} is larger than 1 MiB`] });
+      if (files.length > ATTACHMENTS_MAX) {
+        return tell({ warnings: [`attach at most ${ATTACHMENTS_MAX} files`] });
+      }
+      for (const file of files) await take(file);
+    };
+  const openCompose = async (file: File) => {
+    const Compose = await file.text();
+    setDraft((old) => ({ ...old, Compose }));
+  };
+  const attach = async (file: File) => {
+    const data = base64Of(new Uint8Array(await file.arrayBuffer()));
+    change((all) => withAttachment(all, { path: file.webkitRelativePath || file.name, data }));
+  };
+  return (
+    <>
+      <div class="row">
+        <label class="button small">
+          <FileUp />
+          Open a file
+          <input type="file" class="hidden" accept=".yaml,.yml" onChange={chosen(openCompose)} />
+        </label>
+        <label class="button small">
+          <Paperclip />
+          Attach files
+          <input type="file" class="hidden" multiple onChange={chosen(attach)} />
+        </label>
+        <label class="button small">
+          <FolderUp />
+          Attach a directory
+          <input
+            type="file"
+            class="hidden"
+            {...{ webkitdirectory: true }}
+            onChange={chosen(attach)}
+          />
+        </label>
+      </div>
+      {attachments.length > 0 && (
+        <div class="field">
+          {attachments.map((one, place) => (
+            <div key={place} class="attachment">
+              <input
+                {...VERBATIM}
+                aria-label={`Path of attachment ${place + 1}`}
+                required
+                value={one.path}
+                onInput={({ currentTarget: { value } }) =>
+                  change((all) => all.with(place, { ...one, path: value }))
+                }
+              />
+              <button
+                type="button"
+                class="icon"
+                aria-label={`Remove ${one.path}`}
+                onClick={() => change((all) => all.toSpliced(place, 1))}
+              >
+                <X />
+              </button>
+            </div>
+          ))}
+          <small>Each attachment’s path, as the Compose file names it.</small>
+        </div>
+      )}
+    </>
+  );
+}
+
+function PlanView({ plan, onConfirm }: { plan: Plan; onConfirm: () => Promise<void> }) {
   if (!plan.Changes.length) {
     return (
       <Empty icon={ListChecks} title="Nothing would change">
@@ -295,10 +381,6 @@ function PlanView({ plan, onConfirm }: { plan: Plan; onConfirm: () => void }) {
     );
   }
   const removed = plan.Changes.filter((one) => one.Verb === "remove");
-  const run = async () => {
-    onConfirm();
-    return {};
-  };
   const button = (
     <Action
       label="Deploy"
@@ -306,7 +388,7 @@ function PlanView({ plan, onConfirm }: { plan: Plan; onConfirm: () => void }) {
       look="primary"
       title={`Deploy ${plan.Name}?`}
       isDestructive={removed.length > 0}
-      run={run}
+      run={() => onConfirm().then(() => ({}))}
     >
       <p>
         This makes the {plural(plan.Changes.length, "change")} of the plan. Tasks of updated
@@ -321,24 +403,25 @@ function PlanView({ plan, onConfirm }: { plan: Plan; onConfirm: () => void }) {
   );
   return (
     <Section title={`Plan for ${plan.Name}`} actions={button}>
-      <ChangeList changes={plan.Changes} />
+      <ul class="card plan">
+        {plan.Changes.map((one) => (
+          <PlanRow key={`${one.Verb} ${one.Kind} ${one.Name}`} change={one} />
+        ))}
+      </ul>
     </Section>
   );
 }
 
-function ChangeList({ changes }: { changes: Change[] }) {
-  if (!changes.length) return <p class="card note">Checking the plan once more…</p>;
+function PlanRow({ change: { Verb, Title, Lines } }: { change: Change }) {
+  const [, kind, name, remark] = Title.match(/^. (\S+) ([^:]*)(.*)$/) ?? [];
   return (
-    <ul class="card plan">
-      {changes.map(({ Verb, Kind, Name, Lines }) => (
-        <li key={`${Kind} ${Name}`}>
-          <Badge {...VERBS[Verb]} />
-          <span>
-            <span class="muted">{Kind}</span> <b>{Name}</b>
-          </span>
-          {Lines.length > 0 && <pre>{Lines.join("\n")}</pre>}
-        </li>
-      ))}
-    </ul>
+    <li>
+      <Badge {...VERBS[Verb]} />
+      <span>
+        <span class="muted">{kind}</span> <b>{name ?? Title}</b>
+        {remark}
+      </span>
+      {Lines.length > 0 && <pre>{Lines.join("\n")}</pre>}
+    </li>
   );
 }

@@ -1,4 +1,5 @@
 import { Network, Pause, Play, Undo2 } from "lucide-preact";
+import { useState } from "preact/hooks";
 import { call, may, path } from "../api/client.ts";
 import { useLive } from "../api/live.ts";
 import type { Rollout, RolloutSite, Site, SiteProgress } from "../api/types.ts";
@@ -17,11 +18,10 @@ import {
   Time,
 } from "../components/basics.tsx";
 import { Table } from "../components/Table.tsx";
-import { capitalized, duration, imageName, plural } from "../lib/format.ts";
+import { capitalized, duration, imageName, plural, SECOND } from "../lib/format.ts";
 import { link, siteLink } from "../lib/links.ts";
 import { type State, WORST_FIRST } from "../lib/swarm.ts";
 
-const SECOND = 1e9;
 /** The sites' reports are only in the hub's memory, so no watch tells of their changes. */
 const REPORTS = { watched: true, every: 3 };
 /** In the order of the list. */
@@ -34,6 +34,9 @@ const VERDICTS = {
 const TONES: Record<string, State["tone"]> = {
   halted: "critical",
   failed: "critical",
+  "rollback failed": "critical",
+  "no earlier revision": "warning",
+  "rolling back": "busy",
   unhealthy: "critical",
   paused: "warning",
   offline: "warning",
@@ -200,7 +203,9 @@ export function RolloutPage({ name }: { name: string }) {
           <>
             {one.Message && (
               <Notice tone="critical">
-                <Message text={`it has halted at ${one.Message}`} />
+                <Message
+                  text={one.Phase === "halted" ? `it has halted at ${one.Message}` : one.Message}
+                />
               </Notice>
             )}
             <Facts
@@ -225,12 +230,15 @@ export function RolloutPage({ name }: { name: string }) {
 
 function steer(name: string, action: string, done: string, body?: object) {
   return async () => {
-    await call("POST", path`/swarmlet/fleet/stacks/${name}/${action}`, body);
+    await call("POST", `${path`/swarmlet/fleet/stacks/${name}`}/${action}`, body);
     return { done };
   };
 }
 
-function Steering({ rollout: { Name, Phase, Release } }: { rollout: Rollout }) {
+function Steering({ rollout }: { rollout: Rollout }) {
+  const { Name, Phase, Release, CanRollBack } = rollout;
+  // The hub refuses if another revision has been deployed since the dialog was opened.
+  const [seen, setSeen] = useState(rollout);
   return (
     <>
       {Phase === "rolling" && (
@@ -254,13 +262,14 @@ function Steering({ rollout: { Name, Phase, Release } }: { rollout: Rollout }) {
           <p>Sites that have failed try again, and then the next waves follow.</p>
         </Action>
       )}
-      {Phase !== "rolled back" && (
+      {CanRollBack && (
         <Action
           label="Roll back"
           icon={Undo2}
-          title={`Roll ${Name} back?`}
+          title={`Withdraw ${revisionOf(seen).toLowerCase()} of ${Name}?`}
           isDestructive
-          run={steer(Name, "rollback", `rolled ${Name} back`)}
+          onOpen={() => setSeen(rollout)}
+          run={steer(Name, `rollback?revision=${seen.Revision}`, `rolling ${Name} back`)}
         >
           <p>
             All sites return at once to the {Release ? "version" : "revision"} before, without
@@ -311,7 +320,18 @@ function RolloutSites({ rollout: { Name, Phase, Release, Sites } }: { rollout: R
         Release
           ? { title: "Version", value: (one) => one.Version }
           : { title: "Revision", value: (one) => one.Revision ?? "" },
-        { title: "Remark", value: (one) => one.Message, look: "wide" },
+        {
+          title: "Remark",
+          value: (one) => one.Message,
+          cell: (one) =>
+            (one.Message || one.Evidence) && (
+              <>
+                {one.Message}
+                {one.Evidence && <pre>{one.Evidence}</pre>}
+              </>
+            ),
+          look: "wide",
+        },
         { title: "Actions", cell: (one) => maySkip(one) && skip(one.Name), look: "actions" },
       ]}
     />

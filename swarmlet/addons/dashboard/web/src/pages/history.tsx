@@ -3,12 +3,12 @@ import { useState } from "preact/hooks";
 import { rollBack } from "../api/actions.ts";
 import { may, path } from "../api/client.ts";
 import { useLive, useServices } from "../api/live.ts";
-import type { HistoryEntry, Service } from "../api/types.ts";
+import type { Author, HistoryEntry, Service } from "../api/types.ts";
 import { Action } from "../components/Action.tsx";
 import { Empty, Loaded, Page, Time } from "../components/basics.tsx";
 import { More, matches, PAGE_ROWS, SearchField } from "../components/Table.tsx";
 import { Differences, ServiceLink } from "../components/tables.tsx";
-import { plural } from "../lib/format.ts";
+import { fieldName, fieldValue, plural } from "../lib/format.ts";
 import { useQuery } from "../lib/links.ts";
 import { replacement } from "./services.tsx";
 
@@ -38,9 +38,43 @@ export function History() {
   );
 }
 
+/** What people call the objects of those tables whose names do not say it. */
+const KINDS: Record<string, string> = {
+  cluster: "the settings of the",
+  backup_schedule: "the schedule of",
+  followed_stack: "the source of stack",
+  fleet_site: "site",
+  fleet_token: "site token",
+  invitation: "an invitation as",
+  join_token: "a join token for a",
+  issuer_key: "certificate authority",
+  floating_ip: "floating IP",
+  proxy: "the",
+  rollout: "the rollout of",
+  upgrade: "the upgrade of",
+};
+const kindOf = ({ Kind }: HistoryEntry) => KINDS[Kind] ?? Kind.replaceAll("_", " ");
+
+/** How the author has reached the swarm; "" for a user of this dashboard. */
+export function wayOf({ Via, Detail }: Author): string {
+  const ways: Record<string, string> = {
+    token: `with the token ${Detail}`,
+    socket: `on ${Detail}`,
+    tcp: `by TCP to ${Detail}`,
+    fleet: "at the hub",
+    site: Detail && `with the site token ${Detail}`,
+  };
+  return ways[Via] ?? "";
+}
+
 function textOf(entry: HistoryEntry): string {
-  const fields = entry.Differences.map((one) => `${one.Field} ${one.Old} ${one.New}`);
-  return [entry.By.Name, actionOf(entry)[0], entry.Kind, entry.Name, ...fields].join(" ");
+  const fields = entry.Differences.flatMap(({ Field, Old, New }) => [
+    fieldName(Field),
+    fieldValue(Field, Old),
+    fieldValue(Field, New),
+  ]);
+  const { By, Name } = entry;
+  return [By.Name, wayOf(By), actionOf(entry)[0], kindOf(entry), Name, ...fields].join(" ");
 }
 
 /** The whole history, or that of one service with a way back to each revision. */
@@ -99,12 +133,7 @@ function Entry({
   service?: Service;
 }) {
   const [verb, Icon, tone] = actionOf(entry);
-  const { Name, Via, Detail } = entry.By;
-  const ways: Record<string, string> = {
-    token: `with the token ${Detail}`,
-    socket: `on ${Detail}`,
-    tcp: `by TCP to ${Detail}`,
-  };
+  const [{ Name }, way] = [entry.By, wayOf(entry.By)];
   return (
     <li>
       <span class={`event ${tone}`}>
@@ -112,12 +141,12 @@ function Entry({
       </span>
       <div>
         <p>
-          <b>{Name || "An invited user"}</b> {verb} {entry.Kind.replaceAll("_", " ")}{" "}
+          <b>{Name || "An invited user"}</b> {verb} {kindOf(entry)}{" "}
           <b>{isLinked ? <ServiceLink name={entry.Name} /> : entry.Name}</b>
         </p>
         <small>
           <Time at={entry.At} />
-          {ways[Via] && ` · ${ways[Via]}`}
+          {way && ` · ${way}`}
           {entry.Revision && ` · revision ${entry.Revision}`}
         </small>
         {entry.Differences.length > 0 && !isRestart(entry) && (

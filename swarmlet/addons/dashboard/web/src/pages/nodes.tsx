@@ -1,14 +1,16 @@
 import { CircleArrowOutUpRight, Pause, Play, Unplug } from "lucide-preact";
 import { setAvailability } from "../api/actions.ts";
 import { may } from "../api/client.ts";
-import { useLive, useNodes, useTasks } from "../api/live.ts";
-import type { Availability, Node, Task, Volume } from "../api/types.ts";
+import { useConditions, useNodes, useTasks } from "../api/live.ts";
+import type { Availability, DrainPlan, Node } from "../api/types.ts";
 import { Action } from "../components/Action.tsx";
 import {
-  Badge,
   Empty,
   Facts,
+  Gone,
   Loaded,
+  Message,
+  Notes,
   Notice,
   Page,
   Pairs,
@@ -16,17 +18,24 @@ import {
 } from "../components/basics.tsx";
 import { NodeGraphs } from "../components/graphs.tsx";
 import { Table } from "../components/Table.tsx";
-import { NodeLink, TaskTable } from "../components/tables.tsx";
+import {
+  NodeBadge,
+  NodeLink,
+  OwnConditions,
+  ServiceLink,
+  TaskTable,
+  useDrainPlan,
+} from "../components/tables.tsx";
 import { bytes, plural } from "../lib/format.ts";
 import { link } from "../lib/links.ts";
 import * as swarm from "../lib/swarm.ts";
-import { Gone, OwnConditions } from "./services.tsx";
 
 const cores = (node: Node) => node.Description.Resources.NanoCPUs / 1e9;
 const memory = (node: Node) => node.Description.Resources.MemoryBytes;
 
 export function Nodes() {
   const tasks = useTasks({ "desired-state": ["running", "ready"] }).data;
+  const conditions = useConditions();
   const byNode = Map.groupBy(tasks?.filter(swarm.isCurrent) ?? [], (task) => task.NodeID);
   return (
     <Page title="Nodes" subtitle="The hosts of this swarm.">
@@ -45,8 +54,8 @@ export function Nodes() {
               },
               {
                 title: "State",
-                value: (node) => swarm.nodeState(node).label,
-                cell: (node) => <Badge {...swarm.nodeState(node)} />,
+                value: (node) => swarm.nodeState(node, conditions).label,
+                cell: (node) => <NodeBadge node={node} />,
               },
               { title: "Role", value: swarm.roleOf },
               { title: "Address", value: (node) => node.Status.Addr },
@@ -55,7 +64,7 @@ export function Nodes() {
                 value: (node) => (tasks ? (byNode.get(node.ID)?.length ?? 0) : ""),
               },
               { title: "Cores", value: cores },
-              { title: "Memory", value: memory, cell: (node) => bytes(memory(node)) },
+              { title: "Memory", value: (node) => bytes(memory(node)), rank: memory },
               {
                 title: "Version",
                 value: (node) => node.Description.Engine.EngineVersion,
@@ -90,10 +99,13 @@ function NodeView({ node }: { node: Node }) {
     <Page
       title={name}
       parent={["Nodes", link("nodes")]}
-      state={swarm.nodeState(node)}
-      actions={may("operator") && !node.Witness && <Actions node={node} tasks={tasks.data ?? []} />}
+      badge={<NodeBadge node={node} />}
+      actions={may("operator") && !node.Witness && <Actions node={node} />}
     >
       <OwnConditions view={link("nodes", name)} />
+      {node.Spec.Availability === "drain" && node.Status.State === "ready" && (
+        <DrainProgress node={node} />
+      )}
       <Facts
         facts={[
           ["Role", swarm.roleOf(node)],
@@ -120,7 +132,7 @@ function NodeView({ node }: { node: Node }) {
   );
 }
 
-function Actions({ node, tasks }: { node: Node; tasks: Task[] }) {
+function Actions({ node }: { node: Node }) {
   const [name, { Availability }] = [swarm.nodeName(node), node.Spec];
   const set = (availability: Availability, done: string) => async () => ({
     done,
@@ -157,35 +169,80 @@ function Actions({ node, tasks }: { node: Node; tasks: Task[] }) {
           isDestructive
           run={set("drain", `draining ${name}`)}
         >
-          <DrainEffects node={node} count={tasks.filter(swarm.isCurrent).length} />
+          <DrainEffects node={node} />
         </Action>
       )}
     </>
   );
 }
 
-function DrainEffects({ node, count }: { node: Node; count: number }) {
-  const volumes = useLive<{ Volumes: Volume[] }>("/swarmlet/nodes/volumes", {}).data?.Volumes;
-  const local = volumes?.filter((one) => one.NodeID === node.ID && !one.Copies) ?? [];
-  const bound = [...new Set(local.flatMap((one) => one.Services))];
-  const isLast = !useNodes().data?.some(
-    (one) => one.ID !== node.ID && swarm.nodeState(one).tone === "good" && !one.Witness,
+function DrainEffects({ node }: { node: Node }) {
+  const live = useDrainPlan(node);
+  if (live.error && !live.data) {
+    return <p>Its tasks move to other nodes. Whether all of them can is not known now.</p>;
+  }
+  return (
+    <Loaded from={live}>
+      {(plan) => {
+        const moving = plan.Effects.filter((one) => !one.Reason);
+        const count = moving.reduce((sum, one) => sum + one.Tasks, 0);
+        return (
+          <>
+            <Stopped plan={plan} title="These will stop until the node is activated:" />
+            {count > 0 && (
+              <p>
+                {plural(count, "task")} will restart on other nodes:{" "}
+                {moving.map((one) => one.Service).join(", ")}.
+              </p>
+            )}
+            <Notes
+              tone="warning"
+              title="It will not be safe to switch the host off:"
+              texts={plan.Blockers}
+            />
+            <p>It gets no new tasks until it is activated.</p>
+          </>
+        );
+      }}
+    </Loaded>
   );
+}
+
+function DrainProgress({ node }: { node: Node }) {
+  const plan = useDrainPlan(node).data;
+  if (!plan) return null;
   return (
     <>
-      <p>
-        This stops its {plural(count, "task")}, and starts those that can move on other nodes. It
-        gets no new tasks until it is activated.
-      </p>
-      {isLast && (
-        <Notice tone="warning">No other node is active, so all services will be down.</Notice>
-      )}
-      {!isLast && bound.length > 0 && (
-        <Notice tone="warning">
-          Tasks that have their data on this node stay down until it is activated. These services
-          have volumes here: {bound.join(", ")}.
+      {plan.CanPowerOff && (
+        <Notice tone="good">
+          <b>{swarm.nodeName(node)} can be switched off.</b>{" "}
+          {plan.Warnings.map((text) => (
+            <span key={text}>
+              <Message text={text} />{" "}
+            </span>
+          ))}
         </Notice>
       )}
+      <Notes tone="neutral" title="Do not switch it off yet:" texts={plan.Waiting} />
+      <Notes tone="warning" title="It is not safe to switch it off:" texts={plan.Blockers} />
+      <Stopped plan={plan} title="These are stopped until the node is activated:" />
     </>
+  );
+}
+
+function Stopped({ plan, title }: { plan: DrainPlan; title: string }) {
+  const stopped = plan.Effects.filter((one) => one.Reason);
+  if (!stopped.length) return null;
+  return (
+    <Notice tone="warning">
+      <b>{title}</b>
+      <ul>
+        {stopped.map(({ Service, Tasks, Reason }) => (
+          <li key={Service + Reason}>
+            <ServiceLink name={Service} /> ({plural(Tasks, "task")}): {Reason}
+          </li>
+        ))}
+      </ul>
+    </Notice>
   );
 }

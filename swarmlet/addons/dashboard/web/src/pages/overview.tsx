@@ -1,10 +1,10 @@
 import { CircleAlert, CircleCheck, CircleHelp, TriangleAlert } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import { lostSince, useNodes, useServices, useStatus, useTasks } from "../api/live.ts";
+import { lost, useConditions, useNodes, useServices, useStatus, useTasks } from "../api/live.ts";
 import type { Node, Service, Status, Task } from "../api/types.ts";
-import { Badge, Loaded, Meter, Page, Section, Time } from "../components/basics.tsx";
+import { Loaded, Meter, Page, Section, Time } from "../components/basics.tsx";
 import { useUsage } from "../components/graphs.tsx";
-import { Conditions } from "../components/tables.tsx";
+import { Conditions, NodeBadge } from "../components/tables.tsx";
 import { compareText, plural } from "../lib/format.ts";
 import { link } from "../lib/links.ts";
 import * as swarm from "../lib/swarm.ts";
@@ -29,7 +29,7 @@ export function Overview() {
         {(data) => (
           <>
             <Verdict status={data} />
-            <Figures status={data} services={services} />
+            <Figures status={data} services={services} tasks={tasks} />
           </>
         )}
       </Loaded>
@@ -43,7 +43,7 @@ export function Overview() {
 }
 
 function Verdict({ status }: { status: Status }) {
-  const [tone, Icon, title] = VERDICTS[lostSince.value ? "unknown" : status.Verdict];
+  const [tone, Icon, title] = VERDICTS[lost.value ? "unknown" : status.Verdict];
   const count = (severity: string) =>
     status.Conditions.filter((one) => one.Severity === severity).length;
   const counts = [
@@ -60,7 +60,7 @@ function Verdict({ status }: { status: Status }) {
         <div>
           <h2>{title}</h2>
           <p>
-            {lostSince.value ? "Before the connection was lost: " : ""}
+            {lost.value ? "Before the connection was lost: " : ""}
             {summary}
           </p>
         </div>
@@ -70,33 +70,53 @@ function Verdict({ status }: { status: Status }) {
   );
 }
 
-function Figures({ status, services }: { status: Status; services?: Service[] }) {
+function Figures(props: { status: Status; services?: Service[]; tasks?: Task[] }) {
+  const { status, services, tasks } = props;
+  const nodes = useNodes().data;
   if (!status.Overview) return null;
   const { Nodes, ReadyNodes, Managers, SpareManagers, Services, RunningTasks, LastBackup } =
     status.Overview;
-  const troubled = services?.filter((one) => /critical|warning/.test(swarm.serviceState(one).tone));
+  const troubled = services?.filter((one) =>
+    swarm.isTroubled(swarm.serviceState(one, status.Conditions)),
+  );
+  const down = new Set(nodes?.flatMap((one) => (one.Status.State === "down" ? one.ID : [])));
+  const running = tasks?.filter(
+    (one) => one.Status.State === "running" && !down.has(one.NodeID ?? ""),
+  );
+  const busy = new Set(running?.map((one) => one.NodeID)).size;
+  const hasFailed = status.Conditions.some(
+    (one) => swarm.subjectOf(one) === "backup" && one.Severity !== "note",
+  );
   const spare = SpareManagers ? `${SpareManagers} may be lost` : "none may be lost";
   return (
     <div class="figures">
       <Figure label="Nodes ready" href={link("nodes")} value={ReadyNodes} of={Nodes}>
         {plural(Managers, "manager")}, {spare}
       </Figure>
-      <Figure label="Services" href={link("services")} value={Services}>
+      <Figure
+        label="Services"
+        href={link("services")}
+        value={Services}
+        isTroubled={!!troubled?.length}
+      >
         {troubled?.length
           ? `${troubled.length} with problems`
-          : Services
-            ? "None has a problem"
-            : "None yet"}
+          : services && (Services ? "None has a problem" : "None yet")}
       </Figure>
       <Figure label="Tasks running" href={link("tasks")} value={RunningTasks.toLocaleString("en")}>
-        On {plural(ReadyNodes, "node")}
+        {busy ? `On ${plural(busy, "node")}` : ""}
       </Figure>
       <Figure
         label="Last backup"
-        href={link("volumes")}
+        href={link("backups")}
+        isTroubled={hasFailed}
         value={LastBackup ? <Time at={LastBackup} /> : "Never"}
       >
-        {LastBackup ? "Of the swarm and its volumes" : "No scheduled backup yet"}
+        {hasFailed
+          ? "Backups need attention"
+          : LastBackup
+            ? "Of the swarm and its volumes"
+            : "No scheduled backup yet"}
       </Figure>
     </div>
   );
@@ -107,10 +127,11 @@ interface FigureProps {
   href: string;
   value: ComponentChildren;
   of?: number;
+  isTroubled?: boolean;
   children: ComponentChildren;
 }
 
-function Figure({ label, href, value, of, children }: FigureProps) {
+function Figure({ label, href, value, of, isTroubled, children }: FigureProps) {
   return (
     <a class="card figure" href={href}>
       <span>{label}</span>
@@ -118,12 +139,12 @@ function Figure({ label, href, value, of, children }: FigureProps) {
         {value}
         {of !== undefined && <span> / {of}</span>}
       </b>
-      <small>{children}</small>
+      <small class={isTroubled ? "warning" : undefined}>{children}</small>
     </a>
   );
 }
 
-const isTroubled = (state: swarm.State) => Number(/critical|warning/.test(state.tone));
+const trouble = (state: swarm.State) => Number(swarm.isTroubled(state));
 
 function Cards({
   nodes,
@@ -135,9 +156,10 @@ function Cards({
   tasks?: Task[];
 }) {
   const byNode = Map.groupBy(tasks?.filter(swarm.isCurrent) ?? [], (task) => task.NodeID);
-  const names = new Map(services?.map((one) => [one.ID, one.Spec.Name]));
+  const conditions = useConditions();
+  const rank = (node: Node) => trouble(swarm.nodeState(node, conditions));
   const shown = nodes
-    .toSorted((a, b) => isTroubled(swarm.nodeState(b)) - isTroubled(swarm.nodeState(a)))
+    .toSorted((a, b) => rank(b) - rank(a))
     .slice(0, CARDS_MAX)
     .sort((a, b) => compareText(swarm.nodeName(a), swarm.nodeName(b)));
   return (
@@ -154,11 +176,15 @@ function Cards({
                   {swarm.roleOf(node)} · {node.Status.Addr}
                 </small>
               </div>
-              <Badge {...swarm.nodeState(node)} />
+              <NodeBadge node={node} />
             </div>
             {node.Status.State === "ready" ? <UsageMeters node={node} /> : <Meters shares={[]} />}
             {tasks && services && (
-              <Chips node={node} tasks={byNode.get(node.ID) ?? []} names={names} />
+              <Chips
+                node={node}
+                tasks={byNode.get(node.ID) ?? []}
+                services={swarm.byId(services)}
+              />
             )}
           </article>
         ))}
@@ -191,16 +217,32 @@ function Meters({ shares }: { shares: (number | undefined)[] }) {
   );
 }
 
-function Chips({ node, tasks, names }: { node: Node; tasks: Task[]; names: Map<string, string> }) {
-  const chips = [...Map.groupBy(tasks, (task) => names.get(task.ServiceID) ?? "")]
+function Chips(props: { node: Node; tasks: Task[]; services: Map<string, Service> }) {
+  const { node, tasks, services } = props;
+  const isOld = useStatus().data?.Source === "local";
+  const conditions = useConditions();
+  const chips = [...Map.groupBy(tasks, (task) => services.get(task.ServiceID)?.Spec.Name ?? "")]
     .filter(([name]) => name)
     .map(([name, own]) => ({
       name,
       count: own.length,
-      ...swarm.worst(own.map((task) => swarm.taskState(task, node))),
+      ...swarm.withConditions(
+        swarm.worst(own.map((task) => swarm.taskState(task, node))),
+        // Its task runs now and then. Other problems of a service need not lie on this node.
+        conditions.filter((one) => one.Kind === "service-crash-loop"),
+        "service",
+        name,
+      ),
     }))
-    .sort((a, b) => isTroubled(b) - isTroubled(a) || compareText(a.name, b.name));
-  if (!chips.length) return <p class="chips muted small">No tasks run here.</p>;
+    .sort((a, b) => trouble(b) - trouble(a) || compareText(a.name, b.name));
+  if (!chips.length) {
+    const isUnknown = isOld && node.Status.State !== "ready";
+    return (
+      <p class="chips muted small">
+        {isUnknown ? "What runs here is not known." : "No tasks run here."}
+      </p>
+    );
+  }
   return (
     <ul class="chips">
       {chips.slice(0, CHIPS_MAX).map(({ name, count, tone, label }) => (

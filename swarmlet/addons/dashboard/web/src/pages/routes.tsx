@@ -1,6 +1,6 @@
 import { Signpost } from "lucide-preact";
-import { useLive, useServices } from "../api/live.ts";
-import type { FloatingIp, Proxy as Ingress, Service } from "../api/types.ts";
+import { now, useLive, useServices } from "../api/live.ts";
+import type { FloatingIp, Proxy as Ingress, Port, Service } from "../api/types.ts";
 import {
   Badge,
   Copyable,
@@ -10,13 +10,13 @@ import {
   Notice,
   Page,
   Section,
+  Time,
 } from "../components/basics.tsx";
 import { type Column, Table } from "../components/Table.tsx";
-import { NodeLink, Replicas, ServiceLink } from "../components/tables.tsx";
+import { NodeLink, OwnConditions, Replicas, ServiceLink } from "../components/tables.tsx";
 import { capitalized } from "../lib/format.ts";
 import { link } from "../lib/links.ts";
 import { routesOf } from "../lib/swarm.ts";
-import { OwnConditions } from "./services.tsx";
 
 const TARGET: Column<{ service: Service }>[] = [
   {
@@ -62,11 +62,6 @@ function HttpRoutes({ services }: { services: Service[] }) {
   }
   return (
     <>
-      {ingress?.Enabled === false && (
-        <Notice tone="warning">
-          <Message text="the ingress is off, so these routes are not served; run `swarmlet ingress enable` on a manager" />
-        </Notice>
-      )}
       {ingress?.Nodes.filter((node) => node.Error).map((node) => (
         <Notice key={node.Name} tone="warning">
           <Message text={`the ingress does not serve on ${node.Name}: ${node.Error}`} />
@@ -82,11 +77,42 @@ function HttpRoutes({ services }: { services: Service[] }) {
           { title: "Path", value: (one) => one.path, look: "mono" },
           ...TARGET,
           { title: "Port", value: (one) => one.port },
+          {
+            title: "Certificate",
+            rank: (one) => Date.parse(ingress?.ValidUntil?.[one.host] ?? "1970"),
+            cell: (one) => ingress?.Enabled && <Certificate host={one.host} ingress={ingress} />,
+          },
           { title: "Options", value: (one) => one.options.join(" "), look: "mono" },
         ]}
       />
     </>
   );
+}
+
+function Certificate({ host, ingress }: { host: string; ingress: Ingress }) {
+  const [end, order] = [
+    ingress.ValidUntil?.[host],
+    ingress.Certificates?.find((one) => one.Host === host),
+  ];
+  if (end && Date.parse(end) < now.value) return <Badge tone="critical" label="Expired" />;
+  if (order?.Error) return <Badge tone="warning" label="Cannot be ordered" />;
+  if (!end) return order ? <Badge tone="busy" label="Being ordered" /> : <>None</>;
+  return (
+    <>
+      Expires <Time at={end} />
+    </>
+  );
+}
+
+function answersOn(port: Port, service: Service): string {
+  const nodes = port.PublishMode === "host" ? "The nodes of its tasks" : "All nodes";
+  const limits = (service.Spec.Swarmlet?.Ports ?? [])
+    .filter((one) => one.Target === port.TargetPort && one.Protocol === port.Protocol)
+    .filter((one) => !one.Published || one.Published === port.PublishedPort)
+    .map((one) =>
+      [one.IP, one.Interface && `the interface ${one.Interface}`].filter(Boolean).join(" of "),
+    );
+  return limits.length ? `Only ${limits.join(" and ")}` : nodes;
 }
 
 function Ports({ services }: { services: Service[] }) {
@@ -102,7 +128,7 @@ function Ports({ services }: { services: Service[] }) {
         { title: "Port", value: (one) => `${one.PublishedPort ?? "any"}/${one.Protocol}` },
         {
           title: "Answers on",
-          value: (one) => (one.PublishMode === "host" ? "The nodes of its tasks" : "All nodes"),
+          value: (one) => answersOn(one, one.service),
         },
         ...TARGET,
         { title: "Target port", value: (one) => one.TargetPort },
@@ -125,7 +151,10 @@ function FloatingIps() {
               title: "State",
               value: (one) => one.State,
               cell: (one) => (
-                <Badge tone={one.Holder ? "good" : "critical"} label={capitalized(one.State)} />
+                <Badge
+                  tone={one.Conflict ? "warning" : one.Holder ? "good" : "critical"}
+                  label={one.Conflict ? "Conflict" : capitalized(one.State)}
+                />
               ),
             },
             {

@@ -1,9 +1,9 @@
-import { Boxes, Package, RotateCw, Scaling, SearchX, Trash2, Undo2 } from "lucide-preact";
+import { Boxes, Package, RotateCw, Scaling, Trash2, Undo2 } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { useLocation } from "preact-iso/router";
-import { rollBack, updateService } from "../api/actions.ts";
+import { changeImage, rollBack, updateService } from "../api/actions.ts";
 import { call, may, path } from "../api/client.ts";
-import { useNodes, useServices, useStatus, useTasks } from "../api/live.ts";
+import { useConditions, useServices, useTasks } from "../api/live.ts";
 import type { Labels, Service } from "../api/types.ts";
 import { Action } from "../components/Action.tsx";
 import {
@@ -11,6 +11,7 @@ import {
   Empty,
   Facts,
   Field,
+  Gone,
   Loaded,
   Message,
   Notice,
@@ -24,12 +25,11 @@ import {
 import { TaskGraphs } from "../components/graphs.tsx";
 import { Logs } from "../components/Logs.tsx";
 import {
-  Conditions,
   Differences,
+  OwnConditions,
   Replicas,
   ServiceTable,
   TaskTable,
-  viewOf,
 } from "../components/tables.tsx";
 import { imageName, plural } from "../lib/format.ts";
 import { link } from "../lib/links.ts";
@@ -68,28 +68,8 @@ export function Services() {
   );
 }
 
-/** The conditions of which the current view is the subject. */
-export function OwnConditions({ view }: { view: string }) {
-  const own = useStatus().data?.Conditions.filter((one) => viewOf(one) === view) ?? [];
-  if (!own.length) return null;
-  return (
-    <div class="card">
-      <Conditions conditions={own} />
-    </div>
-  );
-}
-
-export function Gone({ what }: { what: string }) {
-  return (
-    <Empty icon={SearchX} title={`There is no such ${what}`}>
-      <p>It may have been removed. The history says who has removed what.</p>
-      <a href={link("history")}>Show the history</a>
-    </Empty>
-  );
-}
-
 export function ServicePage({ name, tab = "" }: { name: string; tab?: string }) {
-  const services = useServices();
+  const [services, conditions] = [useServices(), useConditions()];
   const service = services.data?.find((one) => one.Spec.Name === name || one.ID === name);
   const parent: [string, string] = ["Services", link("services")];
   if (!service) {
@@ -104,7 +84,7 @@ export function ServicePage({ name, tab = "" }: { name: string; tab?: string }) 
     <Page
       title={service.Spec.Name}
       parent={parent}
-      state={swarm.serviceState(service)}
+      state={swarm.serviceState(service, conditions)}
       actions={may("operator") && <Actions service={service} />}
     >
       <OwnConditions view={base} />
@@ -126,7 +106,6 @@ export function ServicePage({ name, tab = "" }: { name: string; tab?: string }) 
 
 function Tab({ service, tab }: { service: Service; tab: string }) {
   const tasks = useTasks({ service: [service.ID] });
-  const nodes = swarm.byId(useNodes().data);
   if (tab === "settings") return <Settings service={service} />;
   if (tab === "history") return <Changes service={service} />;
   if (tab === "graphs") return <Loaded from={tasks}>{(all) => <TaskGraphs tasks={all} />}</Loaded>;
@@ -134,27 +113,36 @@ function Tab({ service, tab }: { service: Service; tab: string }) {
   return (
     <Loaded from={tasks}>
       {(all) => (
-        <Logs
-          target={path`/services/${service.ID}/logs`}
-          name={service.Spec.Name}
-          tasks={
-            new Map(
-              all.map((one) => [one.ID, swarm.taskName(one, service, nodes.get(one.NodeID ?? ""))]),
-            )
-          }
-        />
+        <Logs target={path`/services/${service.ID}/logs`} name={service.Spec.Name} tasks={all} />
       )}
     </Loaded>
   );
 }
 
 function Settings({ service: { Spec } }: { service: Service }) {
-  const { Env = [], Mounts = [], Labels = {} } = Spec.TaskTemplate.ContainerSpec;
+  const {
+    Env = [],
+    Mounts = [],
+    Labels = {},
+    Secrets = [],
+    Configs = [],
+  } = Spec.TaskTemplate.ContainerSpec;
   const variables: Labels = Object.fromEntries(Env.map((one) => one.split(/=(.*)/s)));
-  const mounts = Mounts.map((one) => [
-    one.Target,
-    [one.Type, one.Source, one.ReadOnly && "(read-only)"].filter(Boolean).join(" "),
-  ]);
+  const below = (folder: string, name: string) => (name.startsWith("/") ? name : folder + name);
+  const mounts = [
+    ...Mounts.map((one) => [
+      one.Target,
+      [one.Type, one.Source, one.ReadOnly && "(read-only)"].filter(Boolean).join(" "),
+    ]),
+    ...Secrets.map(({ SecretName, File }) => [
+      below("/run/secrets/", File?.Name ?? SecretName),
+      `secret ${SecretName}`,
+    ]),
+    ...Configs.map(({ ConfigName, File }) => [
+      below("/", File?.Name ?? ConfigName),
+      `config ${ConfigName}`,
+    ]),
+  ];
   return (
     <>
       <Section
@@ -293,9 +281,7 @@ function ChangeImage({ service }: { service: Service }) {
   const [name, stack] = [service.Spec.Name, swarm.stackOf(service)];
   const run = async ({ image = "" }) => ({
     done: `updating ${name} to ${image.trim()}`,
-    warnings: await updateService(service, (spec) => {
-      spec.TaskTemplate.ContainerSpec.Image = image.trim();
-    }),
+    warnings: await changeImage(service, image.trim()),
   });
   return (
     <Action

@@ -1,7 +1,8 @@
+import { useEffect, useState } from "preact/hooks";
 import { useLocation } from "preact-iso/router";
-import { signedOutBecause, signIn } from "../api/client.ts";
+import { checkInvitation, signedOutBecause, signIn } from "../api/client.ts";
 import { useSubmit } from "../components/Action.tsx";
-import { Field, Notice, type Parent, useTitle, VERBATIM } from "../components/basics.tsx";
+import { Field, Message, Notice, type Parent, useTitle, VERBATIM } from "../components/basics.tsx";
 import { Brand } from "../components/Shell.tsx";
 import { link } from "../lib/links.ts";
 
@@ -28,7 +29,10 @@ export function NameField({ hint }: { hint?: string }) {
   );
 }
 
-export const NAME_HINT = "Lower-case letters and digits, and . _ @ -";
+export const NAME_HINT = "Letters and digits, and . _ @ -";
+
+/** Phones begin a word with a capital, and end it with a blank. */
+export const newName = ({ Name = "" }: Record<string, string>) => Name.trim().toLowerCase();
 
 export function NewPassword({ label = "Password" }: { label?: string }) {
   const attributes = { type: "password", autocomplete: "new-password", required: true } as const;
@@ -83,14 +87,32 @@ export function SignIn() {
 export function Welcome() {
   const { route } = useLocation();
   const { onSubmit, isBusy, failure } = useSubmit(async (form) => {
-    const Name = form.Name?.trim().toLowerCase();
     await signIn("invitation", {
       Token: location.hash.slice(1),
-      Name,
+      Name: newName(form),
       Password: newPassword(form),
     });
     route(link(""), true);
   });
+  const [refusal, setRefusal] = useState("");
+  useEffect(() => {
+    const check = () => checkInvitation(location.hash.slice(1)).then(setRefusal);
+    check();
+    addEventListener("hashchange", check);
+    return () => removeEventListener("hashchange", check);
+  }, []);
+  if (refusal) {
+    return (
+      <Entrance title="This link does not work">
+        <Notice tone="critical">
+          <Message text={refusal} />
+        </Notice>
+        <p class="muted small">
+          If you have used it yourself, <a href={link("")}>sign in</a>.
+        </p>
+      </Entrance>
+    );
+  }
   return (
     <Entrance title="Create your account">
       <form class="stack" onSubmit={onSubmit}>

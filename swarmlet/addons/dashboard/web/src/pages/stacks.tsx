@@ -1,29 +1,56 @@
-import { Layers, Rocket, Trash2 } from "lucide-preact";
+import { Layers, Pencil, Rocket, Trash2 } from "lucide-preact";
 import { useLocation } from "preact-iso/router";
 import { removeStack } from "../api/actions.ts";
-import { may } from "../api/client.ts";
-import { useServices, useTasks } from "../api/live.ts";
-import type { Service } from "../api/types.ts";
+import { may, path } from "../api/client.ts";
+import { useConditions, useLive, useServices, useStacks, useTasks } from "../api/live.ts";
+import type { Condition, Service, Stack } from "../api/types.ts";
 import { Action } from "../components/Action.tsx";
-import { Badge, Copyable, Empty, Loaded, Page, Section, Time } from "../components/basics.tsx";
+import {
+  Badge,
+  Copyable,
+  Empty,
+  Gone,
+  Loaded,
+  Loading,
+  Page,
+  Section,
+  Tabs,
+  Time,
+} from "../components/basics.tsx";
+import { Logs } from "../components/Logs.tsx";
 import { Table } from "../components/Table.tsx";
-import { Replicas, ServiceTable, TaskTable } from "../components/tables.tsx";
+import { OwnConditions, Replicas, ServiceTable, TaskTable } from "../components/tables.tsx";
 import { plural } from "../lib/format.ts";
-import { link } from "../lib/links.ts";
+import { link, useQuery } from "../lib/links.ts";
 import * as swarm from "../lib/swarm.ts";
-import { Gone } from "./services.tsx";
+import { editLink, LastFailure, Progress, Revisions, RollBack } from "./revisions.tsx";
 
-export function DeployButton({ stack }: { stack?: string }) {
+const TABS: [string, string][] = [
+  ["", "Services"],
+  ["logs", "Logs"],
+  ["revisions", "Revisions"],
+];
+
+export function DeployButton() {
   if (!may("admin")) return null;
   return (
-    <a
-      class="button primary"
-      href={link("deploy") + (stack ? `?stack=${encodeURIComponent(stack)}` : "")}
-    >
+    <a class="button primary" href={link("deploy")}>
       <Rocket />
-      {stack ? "Deploy again" : "Deploy a stack"}
+      Deploy a stack
     </a>
   );
+}
+
+/** One that Docker's client has deployed has only services, and one that has failed may have none. */
+interface Row {
+  name: string;
+  services: Service[];
+  record?: Stack;
+}
+
+function stateOf({ name, services, record }: Row, conditions: Condition[]): swarm.State {
+  if (record?.Revisions.at(-1)?.State === "deploying") return { tone: "busy", label: "Deploying" };
+  return swarm.withConditions(swarm.stackState(services, conditions), conditions, "stack", name);
 }
 
 function updatedAt(services: Service[]): string {
@@ -36,6 +63,7 @@ function updatedAt(services: Service[]): string {
 }
 
 export function Stacks() {
+  const records = new Map(useStacks().data?.map((one) => [one.Name, one]));
   return (
     <Page
       title="Stacks"
@@ -44,9 +72,14 @@ export function Stacks() {
     >
       <Loaded from={useServices()}>
         {(services) => {
-          const stacks = [...Map.groupBy(services.filter(swarm.stackOf), swarm.stackOf)];
-          return stacks.length ? (
-            <StackTable stacks={stacks} />
+          const own = Map.groupBy(services.filter(swarm.stackOf), swarm.stackOf);
+          const rows = [...new Set([...own.keys(), ...records.keys()])].map((name) => ({
+            name,
+            services: own.get(name) ?? [],
+            record: records.get(name),
+          }));
+          return rows.length ? (
+            <StackTable rows={rows} />
           ) : (
             <Empty icon={Layers} title="No stacks yet">
               <p>An admin can deploy a Compose file here, or on a manager:</p>
@@ -59,90 +92,142 @@ export function Stacks() {
   );
 }
 
-function StackTable({ stacks }: { stacks: [string, Service[]][] }) {
+function StackTable({ rows }: { rows: Row[] }) {
+  const conditions = useConditions();
   return (
     <Table
       label="stacks"
-      rows={stacks}
-      rowKey={([name]) => name}
+      rows={rows}
+      rowKey={(row) => row.name}
       isSearchable
       columns={[
         {
           title: "Name",
-          value: ([name]) => name,
-          cell: ([name]) => <a href={link("stacks", name)}>{name}</a>,
+          value: (row) => row.name,
+          cell: (row) => <a href={link("stacks", row.name)}>{row.name}</a>,
         },
         {
           title: "State",
-          value: ([, own]) => swarm.stackState(own).label,
-          cell: ([, own]) => <Badge {...swarm.stackState(own)} />,
+          value: (row) => stateOf(row, conditions).label,
+          cell: (row) => <Badge {...stateOf(row, conditions)} />,
         },
-        { title: "Services", value: ([, own]) => own.length },
+        { title: "Services", value: (row) => row.services.length },
         {
           title: "Tasks",
-          value: ([, own]) => own.reduce((sum, one) => sum + one.ServiceStatus.RunningTasks, 0),
-          cell: ([, own]) => <Replicas services={own} />,
+          value: (row) =>
+            row.services.reduce((sum, one) => sum + one.ServiceStatus.RunningTasks, 0),
+          cell: (row) => row.services.length > 0 && <Replicas services={row.services} />,
         },
+        { title: "Revision", value: (row) => row.record?.Revisions.at(-1)?.Number ?? "" },
         {
           title: "Updated",
-          value: ([, own]) => -Date.parse(updatedAt(own)),
-          cell: ([, own]) => <Time at={updatedAt(own)} />,
+          rank: (row) => -Date.parse(updatedAt(row.services) || "1970"),
+          cell: (row) => row.services.length > 0 && <Time at={updatedAt(row.services)} />,
         },
       ]}
     />
   );
 }
 
-export function StackPage({ name }: { name: string }) {
-  const { route } = useLocation();
-  const services = useServices();
-  const own = services.data?.filter((one) => swarm.stackOf(one) === name) ?? [];
-  const remove = async () => {
-    const warnings = await removeStack(name);
-    route(link("stacks"));
-    return { done: `removed ${name}`, warnings };
-  };
-  const actions = (
-    <>
-      <DeployButton stack={name} />
-      <Action
-        label="Remove"
-        icon={Trash2}
-        title={`Remove ${name}?`}
-        confirm="Remove stack"
-        isDestructive
-        run={remove}
-      >
-        <p>
-          This stops and deletes its {plural(own.length, "service")}, and deletes its networks,
-          secrets and configs. Its named volumes stay. It cannot be undone.
-        </p>
-      </Action>
-    </>
-  );
+export function StackPage({ name, tab = "" }: { name: string; tab?: string }) {
+  const [all, conditions] = [useServices(), useConditions()];
+  const live = useLive<Stack>(path`/swarmlet/stacks/${name}`);
+  const [[deployment], [rollback]] = [useQuery("deployment"), useQuery("rollback")];
+  const services = all.data?.filter((one) => swarm.stackOf(one) === name) ?? [];
+  const row = { name, services, record: live.data };
+  const exists = services.length > 0 || !!live.data;
+  const last = live.data?.Revisions.at(-1);
+  const running = last?.State === "deploying" ? last : undefined;
+  const followed = deployment || rollback || `${running?.Number ?? ""}`;
+  const isRollback = !deployment && (rollback || running?.Action === "rollback");
+  const base = link("stacks", name);
   return (
     <Page
       title={name}
       parent={["Stacks", link("stacks")]}
-      state={own.length ? swarm.stackState(own) : undefined}
-      actions={may("admin") && own.length > 0 && actions}
+      state={exists ? stateOf(row, conditions) : undefined}
+      actions={exists && <Actions row={row} />}
     >
-      <Loaded from={services}>
-        {() => (own.length ? <Contents name={name} services={own} /> : <Gone what="stack" />)}
-      </Loaded>
+      {followed ? (
+        <Progress
+          key={followed}
+          stack={name}
+          id={followed}
+          noun={isRollback ? "rollback" : undefined}
+        />
+      ) : (
+        <>
+          <OwnConditions view={[base, ...services.map((one) => link("services", one.Spec.Name))]} />
+          {live.data && <LastFailure stack={live.data} />}
+        </>
+      )}
+      {exists ? (
+        <>
+          <Tabs base={base} current={tab} tabs={TABS} />
+          <Tab key={name} row={row} tab={tab} />
+        </>
+      ) : (
+        !followed && (
+          <Loaded from={all}>{() => (live.error ? <Gone what="stack" /> : <Loading />)}</Loaded>
+        )
+      )}
     </Page>
   );
 }
 
-function Contents({ name, services }: { name: string; services: Service[] }) {
+function Tab({ row: { name, services, record }, tab }: { row: Row; tab: string }) {
+  const tasks = useTasks({ label: [`${swarm.STACK}=${name}`] });
+  if (tab === "revisions") return <Revisions stack={record} />;
+  if (!services.length) return <p class="card note">It has no services.</p>;
+  if (tab === "logs") {
+    return (
+      <Loaded from={tasks}>
+        {(all) => <Logs target={path`/swarmlet/stacks/${name}/logs`} name={name} tasks={all} />}
+      </Loaded>
+    );
+  }
   return (
     <>
-      <Section title="Services">
-        <ServiceTable services={services} />
-      </Section>
+      <ServiceTable services={services} />
       <Section title="Tasks">
-        <TaskTable tasks={useTasks({ label: [`${swarm.STACK}=${name}`] })} />
+        <TaskTable tasks={tasks} />
       </Section>
+    </>
+  );
+}
+
+function Actions({ row: { name, services, record } }: { row: Row }) {
+  const { route } = useLocation();
+  const remove = async () => {
+    const warnings = await removeStack(name);
+    route(link("stacks"));
+    return warnings.length ? { warnings } : { done: `removed ${name}` };
+  };
+  return (
+    <>
+      {may("admin") && (
+        <a class="button primary" href={editLink(name)}>
+          <Pencil />
+          Edit and deploy
+        </a>
+      )}
+      {!!record?.RollbackTo && <RollBack stack={record} to={record.RollbackTo} label="Roll back" />}
+      {may("admin") && (
+        <Action
+          label="Remove"
+          icon={Trash2}
+          title={`Remove ${name}?`}
+          confirm="Remove stack"
+          isDestructive
+          run={remove}
+        >
+          <p>
+            This stops and deletes its {plural(services.length, "service")}, and deletes its
+            networks, secrets, configs and revisions. Its named volumes stay. It cannot be undone.
+          </p>
+          {record?.Follow && <p>The swarm stops following its source.</p>}
+        </Action>
+      )}
     </>
   );
 }

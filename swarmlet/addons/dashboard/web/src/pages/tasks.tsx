@@ -2,7 +2,17 @@ import { Lock } from "lucide-preact";
 import { may, path } from "../api/client.ts";
 import { useLive, useNodes, useServices, useTasks } from "../api/live.ts";
 import type { Task } from "../api/types.ts";
-import { Empty, Facts, Loaded, Message, Notice, Page, Tabs, Time } from "../components/basics.tsx";
+import {
+  Empty,
+  Facts,
+  Gone,
+  Loaded,
+  Message,
+  Notice,
+  Page,
+  Tabs,
+  Time,
+} from "../components/basics.tsx";
 import { TaskGraphs } from "../components/graphs.tsx";
 import { Logs } from "../components/Logs.tsx";
 import { TaskTerminal } from "../components/Terminal.tsx";
@@ -10,7 +20,6 @@ import { NodeLink, ServiceLink, TaskTable } from "../components/tables.tsx";
 import { imageName } from "../lib/format.ts";
 import { link } from "../lib/links.ts";
 import * as swarm from "../lib/swarm.ts";
-import { Gone } from "./services.tsx";
 
 export function Tasks() {
   return (
@@ -40,6 +49,7 @@ export function TaskPage({ id, tab = "" }: { id: string; tab?: string }) {
   const name = swarm.taskName(task, service, node);
   const { State, Err, Timestamp, ContainerStatus } = task.Status;
   const addresses = task.NetworksAttachments?.flatMap((one) => one.Addresses);
+  const isAlive = ["starting", "running"].includes(State);
   const hasEnded = ["complete", "failed", "shutdown"].includes(State);
   const tabs: [string, string][] = [
     ["", "Logs"],
@@ -66,6 +76,12 @@ export function TaskPage({ id, tab = "" }: { id: string; tab?: string }) {
       />
       <Tabs base={link("tasks", id)} current={tab} tabs={tabs} />
       <Tab task={task} name={name} tab={tab} />
+      {may("admin") && (
+        <TaskTerminal
+          container={(isAlive && ContainerStatus?.ContainerID) || ""}
+          isShown={tab === "terminal"}
+        />
+      )}
     </Page>
   );
 }
@@ -73,13 +89,10 @@ export function TaskPage({ id, tab = "" }: { id: string; tab?: string }) {
 function Tab({ task, name, tab }: { task: Task; name: string; tab: string }) {
   if (tab === "graphs") return <TaskGraphs tasks={[task]} />;
   if (tab !== "terminal") return <Logs target={path`/tasks/${task.ID}/logs`} name={name} />;
-  if (!may("admin")) {
-    return (
-      <Empty icon={Lock} title="Only admins may open a terminal">
-        <p>A terminal shows the task’s secrets and can change its files.</p>
-      </Empty>
-    );
-  }
-  const isAlive = ["starting", "running"].includes(task.Status.State);
-  return <TaskTerminal container={(isAlive && task.Status.ContainerStatus?.ContainerID) || ""} />;
+  if (may("admin")) return null;
+  return (
+    <Empty icon={Lock} title="Only admins may open a terminal">
+      <p>A terminal shows the task’s secrets and can change its files.</p>
+    </Empty>
+  );
 }

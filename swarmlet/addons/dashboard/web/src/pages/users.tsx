@@ -1,10 +1,11 @@
 import { KeyRound, Link, Plus, Shield, Trash2 } from "lucide-preact";
 import { useLocation } from "preact-iso/router";
 import { call, checkSession, endSession, may, path, user } from "../api/client.ts";
-import { useLive } from "../api/live.ts";
-import type { Role, Token, User } from "../api/types.ts";
+import { now, useLive } from "../api/live.ts";
+import type { Invitation, Role, Token, User } from "../api/types.ts";
 import { Action } from "../components/Action.tsx";
 import {
+  Badge,
   Copyable,
   Facts,
   Field,
@@ -20,7 +21,7 @@ import { Table } from "../components/Table.tsx";
 import { capitalized } from "../lib/format.ts";
 import { link } from "../lib/links.ts";
 import { type Theme, theme } from "../lib/theme.ts";
-import { NAME_HINT, NewPassword, newPassword } from "./signin.tsx";
+import { NAME_HINT, NewPassword, newName, newPassword } from "./signin.tsx";
 
 const DAY = 86_400e9;
 const ROLES: Record<Role, string> = {
@@ -63,11 +64,11 @@ export function Users() {
   };
   const add = async (form: Record<string, string>) => {
     await call("POST", "/swarmlet/users", {
-      Name: form.Name?.trim(),
+      Name: newName(form),
       Role: form.Role,
       Password: newPassword(form),
     });
-    return { done: `added ${form.Name}` };
+    return { done: `added ${newName(form)}` };
   };
   const actions = (
     <>
@@ -118,14 +119,67 @@ export function Users() {
               { title: "API tokens", value: (one) => one.Tokens.length },
               {
                 title: "Added",
-                value: (one) => -Date.parse(one.CreatedAt),
+                rank: (one) => -Date.parse(one.CreatedAt),
                 cell: (one) => <Time at={one.CreatedAt} />,
               },
             ]}
           />
         )}
       </Loaded>
+      {may("admin") && <Invitations />}
     </Page>
+  );
+}
+
+function Expiry({ at }: { at: string | null }) {
+  if (!at) return <>Never</>;
+  return Date.parse(at) <= now.value ? <Badge tone="warning" label="Expired" /> : <Time at={at} />;
+}
+
+function Invitations() {
+  const open = useLive<Invitation[]>("/swarmlet/invitations", { watched: true, every: 60 }).data;
+  const revoke = (one: Invitation) => async () => {
+    await call("DELETE", path`/swarmlet/invitations/${one.ID}`);
+    return { done: "revoked the invitation" };
+  };
+  if (!open?.length) return null;
+  return (
+    <Section title="Open invitations">
+      <Table
+        label="invitations"
+        rows={open}
+        rowKey={(one) => one.ID}
+        columns={[
+          { title: "Role", value: (one) => capitalized(one.Role) },
+          { title: "Invited by", value: (one) => one.By || "root" },
+          {
+            title: "Created",
+            rank: (one) => -Date.parse(one.CreatedAt),
+            cell: (one) => <Time at={one.CreatedAt} />,
+          },
+          {
+            title: "Expires",
+            rank: (one) => Date.parse(one.ExpiresAt),
+            cell: (one) => <Expiry at={one.ExpiresAt} />,
+          },
+          {
+            title: "Actions",
+            look: "actions",
+            cell: (one) => (
+              <Action
+                label="Revoke"
+                look="small"
+                title="Revoke this invitation?"
+                isDestructive
+                run={revoke(one)}
+              >
+                <p>Its link stops working at once.</p>
+              </Action>
+            ),
+          },
+        ]}
+      />
+    </Section>
   );
 }
 
@@ -258,10 +312,10 @@ function Password({ name }: { name: string }) {
 
 function Tokens({ name }: { name: string }) {
   const target = path`/swarmlet/users/${name}/tokens`;
-  const create = async ({ Name = "", Days }: Record<string, string>) => {
+  const create = async (form: Record<string, string>) => {
     const { Token } = await call<{ Token: string }>("POST", target, {
-      Name: Name.trim(),
-      TTL: Number(Days) * DAY,
+      Name: newName(form),
+      TTL: Number(form.Days) * DAY,
     });
     const result = (
       <>
@@ -317,7 +371,7 @@ function Tokens({ name }: { name: string }) {
               {
                 title: "Expires",
                 value: (one) => one.ExpiresAt ?? "never",
-                cell: (one) => (one.ExpiresAt ? <Time at={one.ExpiresAt} /> : "Never"),
+                cell: (one) => <Expiry at={one.ExpiresAt} />,
               },
               {
                 title: "Actions",
