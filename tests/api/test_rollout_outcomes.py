@@ -75,3 +75,9 @@ def test_a_halted_rollout_keeps_the_cause_and_the_evidence_of_each_site():
         f"{name}.1: exit code 3" for name in "abc"
     ]
     assert "\x1b" not in back[0][1]["Evidence"]
+
+
+def test_sites_that_have_failed_come_first_in_the_next_rollout():
+    rollout = Rollout(id="shop", number=2, serial=20, preferred=("c",))
+    sites = progress([FIRST, SECOND], rollout, a="old", b="old", c="old")
+    assert [row["Name"] for _, row in sites] == ["c", "a", "b"]

@@ -125,3 +125,9 @@ def test_simulation(seed):
     else:
         assert current.phase is (HALTED if kind == "fails" else ROLLING)
         assert len(current.admitted) <= first_wave + 1
+
+
+def test_the_first_wave_has_only_the_sites_that_were_chosen_for_it():
+    chosen = rollout("2,100%", first=("b", "c"))
+    assert advance(chosen, {"a": BUSY, "b": OFFLINE, "c": OFFLINE}, 21) == chosen
+    assert advance(chosen, {"a": BUSY, "b": OFFLINE, "c": BUSY}, 21).admitted == ("c",)
