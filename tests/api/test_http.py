@@ -561,7 +561,7 @@ async def test_an_error_while_the_client_goes_away_ends_its_connection_alone(
 def test_routes_are_loaded_until_one_is_for_the_call(tmp_path: Path) -> None:
     from swarmlet.api.http.call import Call, Route
     from swarmlet.api.http.rights import Right
-    from swarmlet.api.http.router import Router
+    from swarmlet.api.http.router import LateRoutes, Router
     from tests.api.fake import H1, Fake
 
     loaded = []
@@ -573,7 +573,7 @@ def test_routes_are_loaded_until_one_is_for_the_call(tmp_path: Path) -> None:
         loaded.append(name)
         return [Route("GET", f"/{name}", answer, Right.NODE)]
 
-    late = [partial(load, name) for name in ("a", "b", "c")]
+    late = [LateRoutes(partial(load, name)) for name in ("a", "b", "c")]
     router = Router(Fake(tmp_path).nodes[H1], [Route("GET", "/", answer, Right.NODE)], late)
     for path, until in (("/", ""), ("/b", "ab"), ("/a", "ab"), ("/c", "abc"), ("/b", "abc")):
         assert router.find("GET", path)[0].pattern == path

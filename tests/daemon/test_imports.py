@@ -21,6 +21,7 @@ LATER = {
     "difflib": 0.2,
     "swarmlet.images.registry": 0.3,
     "swarmlet.api.convert.create": 0.6,
+    "swarmlet.api.host.images": 0.5,
     "swarmlet.runtime.logs.reader": 0.3,
     "swarmlet.runtime.zygote": 0.2,
     # What only a host in a swarm needs.
@@ -61,13 +62,13 @@ def test_a_worker_loads_nothing_of_managers() -> None:
 
 
 def test_a_manager_loads_nothing_for_certificates_before_an_issuer_is_enabled() -> None:
-    loaded = loaded_by("swarmlet.daemon.manager, swarmlet.api.cluster.routes")
+    loaded = loaded_by("swarmlet.daemon.manager, swarmlet.api.cluster.proxies")
     ours = "daemon.certifier", "manager.certificates", "model.servercertificates", "identity.siteca"
     assert loaded.isdisjoint({"acme", "requests", *(f"swarmlet.{name}" for name in ours)})
 
 
 def test_a_manager_loads_nothing_for_alerts_before_there_is_one_and_never_apprise() -> None:
-    api = "swarmlet.api.cluster.routes, swarmlet.api.monitoring.routes"
+    api = "swarmlet.api.cluster.services, swarmlet.api.monitoring.routes"
     loaded = loaded_by(f"swarmlet.daemon.node, swarmlet.daemon.manager, {api}")
     assert [name for name in loaded if "alert" in name or "incidents" in name] == []
     assert loaded_by("swarmlet.daemon.alerting").isdisjoint({"apprise", "requests"})

@@ -1,8 +1,9 @@
-"""The calls that a swarm answers: loaded with the first of them, for a host alone has none."""
+"""The calls that a swarm answers, in groups that are each loaded when they are first needed."""
 
 from __future__ import annotations
 
-from swarmlet.api.cluster import (
+from swarmlet.api.http.call import Route
+lazy from swarmlet.api.cluster import (
     attachments,
     backuprepository,
     backuprequests,
@@ -31,37 +32,49 @@ from swarmlet.api.cluster import (
     volumes,
     watch,
 )
-from swarmlet.api.host import mountsources
-from swarmlet.api.http.call import Route
+lazy from swarmlet.api.host import mountsources
 
-ROUTES: tuple[Route, ...] = (
-    *swarm.ROUTES,
-    *recovery.ROUTES,
-    *recovery.BACKUP_ROUTES,
-    *backupschedule.ROUTES,
-    *backuprequests.ROUTES,
-    *nodes.ROUTES,
-    *services.ROUTES,
-    *volumes.BINDING_ROUTES,
-    *volumeoperations.ROUTES,
-    *nodevolumes.ROUTES,
-    *directories.ROUTES,
-    *replicatedvolumes.ROUTES,
-    *dryrun.ROUTES,
-    *datachecks.ROUTES,
-    *mountsources.ROUTES,  # only a swarm's leader asks for these
-    *tasks.ROUTES,
-    *secrets.ROUTES,
-    *attachments.ROUTES,
-    *floatingips.ROUTES,
-    *proxies.ROUTES,
-    *imagetags.ROUTES,
-    *logs.ROUTES,
-    *containerlookup.ROUTES,
-    *watch.ROUTES,
-    *history.ROUTES,
-    *stacks.ROUTES,
-    *deployments.ROUTES,
-    *backuprepository.ROUTES,
-    *prefetch.ROUTES,
-)
+
+def of_swarm() -> tuple[Route, ...]:
+    return (*swarm.ROUTES, *recovery.ROUTES, *recovery.BACKUP_ROUTES)
+
+
+def of_services() -> tuple[Route, ...]:
+    return (
+        *nodes.ROUTES,
+        *services.ROUTES,
+        *volumes.BINDING_ROUTES,
+        *datachecks.ROUTES,
+        *mountsources.ROUTES,
+        *tasks.ROUTES,
+        *secrets.ROUTES,
+        *attachments.ROUTES,
+        *imagetags.ROUTES,
+        *containerlookup.ROUTES,
+        *watch.ROUTES,
+    )
+
+
+def of_logs() -> tuple[Route, ...]:
+    return logs.ROUTES
+
+
+def of_stacks() -> tuple[Route, ...]:
+    return (*dryrun.ROUTES, *stacks.ROUTES, *deployments.ROUTES, *prefetch.ROUTES)
+
+
+def of_volumes() -> tuple[Route, ...]:
+    return (
+        *volumeoperations.ROUTES,
+        *nodevolumes.ROUTES,
+        *directories.ROUTES,
+        *replicatedvolumes.ROUTES,
+    )
+
+
+def of_backups() -> tuple[Route, ...]:
+    return (*backupschedule.ROUTES, *backuprequests.ROUTES, *backuprepository.ROUTES)
+
+
+def others() -> tuple[Route, ...]:
+    return (*floatingips.ROUTES, *proxies.ROUTES, *history.ROUTES)

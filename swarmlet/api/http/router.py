@@ -66,6 +66,7 @@ from swarmlet.manager.errors import ControlError, NotFound, SpecError, Unavailab
 from swarmlet.network.controller import NetworkFailed
 from swarmlet.runtime.failures import NoLog, NoSuchContainer, RuntimeFailure, ZygoteLost, explained
 from swarmlet.util import errorcodes
+from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import UnusableTemplate
 from swarmlet.util.waiting import leaf_of
 
@@ -112,6 +113,17 @@ DOUBLED = re.compile(r"(/v[0-9.]+)?/+(/\w.*)", re.ASCII)
 ARCHIVES_VERSION, ARCHIVES = (1, 22), re.compile("/images/(get|load)")
 
 
+@dataclass(frozen=True, slots=True)
+class LateRoutes:
+    """Routes whose modules are loaded for the first call that no loaded route is for."""
+
+    load: Callable[[], Iterable[Route]]
+    paths: str = ""  # a regular expression for how all their paths begin
+
+    def __call__(self) -> Iterable[Route]:
+        return self.load()
+
+
 class Router:
     """Answers requests: respond() is what serve_stream and serve_unix want."""
 
@@ -119,9 +131,8 @@ class Router:
         self,
         node: LocalNode,
         routes: Iterable[Route],
-        late: Iterable[Callable[[], Iterable[Route]]] = (),
+        late: Iterable[LateRoutes] = (),
     ) -> None:
-        """Each of *late* gives further routes, with the first call that none before it is for."""
         self._node = node
         self._execs = ExecTable()
         self._projects = Projects()
@@ -159,7 +170,7 @@ class Router:
         """Raises ApiError: 404 for no such path, 405 for no such method of it, 501."""
         resource = path.split("/")[1] if path.startswith("/") else ""
         known = False
-        for routes in self._parts(resource):
+        for routes in self._parts(resource, path):
             for pattern, route in routes:
                 found = pattern.fullmatch(path)
                 if found is None:
@@ -176,7 +187,7 @@ class Router:
         hint = "; is a name or an id empty?" if "//" in f"{path}/" else ""  # as of `exec "$id"`
         raise ApiError(404, f"page not found: {path[:100]}{hint}", errorcodes.UNKNOWN_ROUTE)
 
-    def _parts(self, resource: str) -> Iterator[list[tuple[re.Pattern[str], Route]]]:
+    def _parts(self, resource: str, path: str) -> Iterator[list[tuple[re.Pattern[str], Route]]]:
         """Yield the routes, and then those that are loaded now while nothing was found."""
         yield self._routes
         if not self._late:
@@ -186,9 +197,9 @@ class Router:
             refusal = decide(Right.READ, here, None)
             assert isinstance(refusal, Refuse)
             raise ApiError(refusal.status, refusal.message)
-        while self._late:
-            more = _compiled(self._late[0]())
-            del self._late[0]
+        for group in [one for one in self._late if re.match(one.paths, path)]:
+            more = _compiled(group())
+            self._late.remove(group)
             self._routes += more
             yield more
 
