@@ -10,6 +10,7 @@ import re
 import zlib
 from collections.abc import Mapping
 from dataclasses import field
+from datetime import datetime
 from ipaddress import IPv6Address
 from typing import Any, Final
 
@@ -43,6 +44,8 @@ STACKS_MAX: Final = 16
 UPGRADE: Final = "swarmlet"
 #: That of the rollout of the sites' settings, and the condition that somebody has changed those.
 SETTINGS, SETTINGS_DRIFT = "swarmlet-settings", "settings-drift"
+#: The ID of the incident that a site is silent.
+SILENT: Final = "site-silent"
 #: The variable that has the name of the site.
 SITE_NAME: Final = "SWARMLET_SITE"
 #: Together they fit into the settings of a followed stack.
@@ -195,6 +198,10 @@ def read_report_untrusted(document: Any) -> dict[str, Any]:
         else _read_stack(settings),
         "TakesSettings": fields.flag("TakesSettings"),  # a site that runs 1.0.0 does not
         "Drift": _plain(fields.text("Drift"), MESSAGE_CHARACTERS_MAX),
+        "LastBackup": _time(fields.text("LastBackup")),
+        "Missing": sorted(
+            {"backups", "alerts"}.intersection(fields.texts("Missing")), reverse=True
+        ),
     }
 
 
@@ -222,6 +229,14 @@ def _read_stack(fields: Fields) -> dict[str, Any]:
         "Evidence": "\n".join(map(_plain, fields.text("Evidence")[:EVIDENCE_MAX].splitlines())),
         "Warnings": [_plain(text, 300) for text in fields.texts("Warnings")[:WARNINGS_MAX]],
     }
+
+
+def _time(text: str) -> str | None:
+    """A time in UTC to the second, or None if *text* is not one."""
+    try:
+        return f"{datetime.fromisoformat(text[:19]).replace(tzinfo=None).isoformat()}Z"
+    except ValueError:
+        return None
 
 
 def _plain(text: str, most: int = TEXT_CHARACTERS_MAX) -> str:

@@ -74,6 +74,7 @@ class Table(enum.StrEnum):
     FLEET_TOKEN = "fleet_token"
     VOLUME_OPERATION = "volume_operation"
     SITE_SETTINGS = "site_settings"
+    SITE_HISTORY = "site_history"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -100,6 +101,7 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.FLEET_TOKEN: 26,
     Table.VOLUME_OPERATION: 26,
     Table.SITE_SETTINGS: 26,
+    Table.SITE_HISTORY: 26,
 }
 
 
@@ -974,7 +976,7 @@ class SiteSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FleetSite:
-    """A site that has joined this hub. What it reports is never stored."""
+    """A site that has joined this hub. Its reports are not stored."""
 
     table: ClassVar[Table] = Table.FLEET_SITE
 
@@ -990,6 +992,32 @@ class FleetSite:
     recovery_key: str = field(default="", repr=False)  # of its managers, as `unlock` takes it
     takeover: int = 0  # the highest Cluster.takeover that it has shown; lower ones are refused
     backup_access: str = field(default="", repr=False)  # JSON: what opens its repository
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SiteIncident:
+    """A problem that a site has had."""
+
+    id: str  # of the site's condition
+    severity: str = ""
+    summary: str = ""
+    began_at: float = 0.0
+    ended_at: float = 0.0  # 0: it goes on
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SiteHistory:
+    """What a hub remembers of a site, also after that has left (manager/incidents.py)."""
+
+    table: ClassVar[Table] = Table.SITE_HISTORY
+
+    id: str  # the site's name
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    incidents: tuple[SiteIncident, ...] = ()  # the oldest first
+    left_at: float = 0.0  # 0: it is in the fleet
+    labels: Mapping[str, str] = frozendict()  # those with which it has left
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -1104,6 +1132,8 @@ class User:
     tokens: tuple[ApiToken, ...] = ()
     #: The ids of sessions that were signed out, each with the time until which that matters.
     signed_out: Mapping[str, float] = frozendict()
+    #: On a hub, a selector of the only sites that the user may reach (api/users/sitelimit.py).
+    sites: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -1119,6 +1149,7 @@ class Invitation:
     updated_at: float = 0.0
     expires_at: float = 0.0
     by: str = ""  # the admin who made it; "": root
+    sites: str = ""  # as of a User
 
 
 @dataclass(frozen=True, slots=True)
@@ -1320,4 +1351,5 @@ Object: TypeAlias = (
     | Upgrade
     | VolumeOperation
     | SiteSettings
+    | SiteHistory
 )

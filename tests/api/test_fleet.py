@@ -54,6 +54,10 @@ class Fleet:
         await stream.aclose()
         return dialer(answer["Certificate"] + key)
 
+    async def leave(self, dialer):
+        stream, _ = await dialer.greet({"Action": "leave"})
+        await stream.aclose()
+
     async def link(self, dialer, report=WELL, respond=None):
         """Return an event that is set when the link has ended."""
         stream, _ = await dialer.greet({"Action": "link"})
@@ -138,8 +142,7 @@ async def test_a_removed_site_is_out_also_when_its_name_is_used_again(fleet):
 async def test_removing_a_site_revokes_all_tokens_and_leaving_none(fleet):
     plain, limited = await fleet.token(), await fleet.token(Uses=9)
     await fleet.join("a", plain)
-    stream, _ = await (await fleet.join("b", limited)).greet({"Action": "leave"})
-    await stream.aclose()
+    await fleet.leave(await fleet.join("b", limited, Labels={"ring": "1"}))
     await fleet.join("b", plain, Labels={"ring": "1"})
     await fleet.ask("DELETE", f"{PATH}/sites/a")
     for token in plain, limited:

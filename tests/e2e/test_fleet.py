@@ -105,18 +105,19 @@ async def test_a_hub_and_its_sites() -> None:
         assert "role admin" in await hub(f"{curl}/credentials")
         assert "role admin" in await hub(f"{curl}/sites/shop/recovery-key")
 
-        # Reports become conditions and metrics, and the hub stores none of them.
-        async def log_index():
-            return json.loads((await h1.api("GET", "/swarmlet/raft")).body)["LastIndex"]
+        # Reports become conditions and metrics, and the hub stores only their incidents.
+        async def outage():
+            site = json.loads((await h2.api("GET", "/swarmlet/fleet/sites/shop")).body)
+            return [bool(one["EndedAt"]) for one in site["Incidents"] if one["ID"] == "no-daemon"]
 
-        before = await log_index()
         await north.stop_daemon()
         await wait_for(h2, shop="critical", ship="well")
         assert "site shop: the daemon of the manager" in await hub("swarmlet status; test $? = 2")
         assert b'fleet_sites{verdict="critical"} 1' in (await h1.api("GET", "/metrics")).body
+        await eventually(outage, until=lambda ended: ended == [False])
         await start(north)
         await wait_for(h2, shop="well", ship="well")
-        assert await log_index() == before
+        await eventually(outage, until=lambda ended: ended == [True])
 
         # The hub loses its leader, and a site is off meanwhile.
         await south.kill()

@@ -5,6 +5,7 @@
     listening.py    the hub's port; its other managers pass connections on to the leader
     site.py         on a site's leader: dials the hub, reports, and serves the hub's tunnels
     orders.py       on the hub: sends each site its orders and blobs, and keeps rollouts going
+    incidents.py    on the hub: tells the daemon when a problem of a site begins or ends
     stacks.py       on a site: stores the orders as followed stacks, and tells how far they are
     upgrade.py      on a site: the same for an order to upgrade swarmlet
     escrow.py       on a site: has the hub keep the recovery key of its managers, and what opens

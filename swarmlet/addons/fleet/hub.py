@@ -17,6 +17,7 @@ from typing import Any
 import trio
 
 from swarmlet.addons.fleet import greeting
+from swarmlet.addons.fleet.incidents import report_problems
 from swarmlet.addons.fleet.listening import Listener
 from swarmlet.addons.fleet.multiplexer import Channel, Multiplexer
 from swarmlet.addons.fleet.orders import LatestReport, Orders
@@ -124,6 +125,10 @@ class Hub:
             nursery.start_soon(self._listener.run)
             nursery.start_soon(self._follow_sites)
             nursery.start_soon(self._orders.advance)
+            nursery.start_soon(report_problems, self._daemon, self._states)
+
+    def _states(self) -> dict[str, dict[str, Any]]:
+        return {site.name: site.state() for site in self._sites.values()}
 
     # The list of sites.
 
@@ -290,8 +295,7 @@ class Hub:
 
     async def _respond(self, request: Request) -> Answer:
         if request.path == "/state":
-            sites = {site.name: site.state() for site in self._sites.values()}
-            uptime = trio.current_time() - self._started_at
+            sites, uptime = self._states(), trio.current_time() - self._started_at
             return json_response({"Error": self._listener.error, "Uptime": uptime, "Sites": sites})
         name = request.path.removeprefix("/sites/")
         site = next((one for one in self._sites.values() if one.name == name), None)

@@ -1,6 +1,7 @@
 """A fleet: one swarm is the hub, and other swarms, its sites, keep a link to it (addons/fleet).
 
-    routes.py         founding, joining and leaving a fleet, and the list of sites
+    routes.py         founding, joining and leaving a fleet; the labels and variables of sites
+    sites.py          the list of sites, and their incidents; manager/incidents.py has the rules
     tokens.py         join tokens; admits and removes sites
     recoverykeys.py   the keys that open the sealed managers of sites
     tunnels.py        the API of a site, through the hub
@@ -15,5 +16,5 @@
 
 What always holds
     - Raft never spans sites, and a site needs its hub for nothing.
-    - The hub stores a site's name, labels and certificate. Reports stay in memory.
+    - The hub stores a site's name, labels, certificate and incidents. Reports stay in memory.
 """

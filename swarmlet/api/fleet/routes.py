@@ -5,8 +5,6 @@ POST .../init             {"Addresses", "Listen"}: become a hub, or change its a
 POST .../join             {"Token", "Name", "Labels", "ViewOnly"}: become a site
 POST .../access           {"ViewOnly"}, on a site
 POST .../leave            -> {"Warnings"}
-GET .../sites             the sites with their reports, those with problems first
-GET .../sites/{name}
 POST .../sites/{name}/labels, variables    {"Add", "Remove"}
 
 For the fleet's process: GET .../credentials. tokens.py admits and removes sites.
@@ -24,20 +22,20 @@ from swarmlet.api.fleet import (
     processclient,
     recoverykeys,
     sitebackups,
+    sites,
     siteupgrade,
     tokens,
     tunnels,
     upgrades,
 )
-from swarmlet.api.fleet.conditions import write_site, write_sites
-from swarmlet.api.fleet.records import credentials_of, fleet_of, the_hub, the_site
+from swarmlet.api.fleet.records import credentials_of, fleet_of, the_site
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
 from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.cluster.state import Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.http.exchange import Answer, ApiError, json_list_response, json_response
+from swarmlet.http.exchange import Answer, ApiError, json_response
 from swarmlet.manager import levels
 from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.fleet import check_in_no_fleet, check_no_sites
@@ -79,6 +77,8 @@ async def leave(call: Call) -> list[str]:
         check_no_sites(view.state)
         draft.delete(fleet)
         tokens.delete_all(draft)
+        for history in view.state.rows(Table.SITE_HISTORY).values():
+            draft.delete(history)
         _drop_orders(draft)
 
     await call.control.change(step)
@@ -97,8 +97,8 @@ async def credentials(call: Call) -> Answer:
     """From this manager's own copy, since a site also reports that it has no leader."""
     if (view := call.node.own_view) is None or not view.state.rows(Table.FLEET):
         raise Unavailable("this manager knows of no fleet")
-    sites = view.state.rows(Table.FLEET_SITE).values()
-    names = {rules.fingerprint(site.certificate): site.id for site in sites}
+    rows = view.state.rows(Table.FLEET_SITE).values()
+    names = {rules.fingerprint(site.certificate): site.id for site in rows}
     cluster = view.state.cluster
     assert cluster is not None
     return json_response(
@@ -107,7 +107,7 @@ async def credentials(call: Call) -> Answer:
             "Takeover": cluster.takeover,
             "Rehearsal": cluster.rehearsal is not None,
             "Sites": names,
-            "Takeovers": {site.id: site.takeover for site in sites if site.takeover},
+            "Takeovers": {site.id: site.takeover for site in rows if site.takeover},
         }
     )
 
@@ -134,18 +134,6 @@ async def init(call: Call) -> None:
         token_key = secrets.token_bytes(32)
         fleet = Fleet(hub_certificate=own, certificate=own, key=key, token_key=token_key)
     await call.control.put(replace(fleet, addresses=addresses, listen=listen))
-
-
-async def list_sites(call: Call) -> Answer:
-    the_hub(call)
-    found = await processclient.state(call.node)
-    return await json_list_response(write_sites(call.view, found))
-
-
-async def inspect_site(call: Call) -> Answer:
-    return json_response(
-        write_site(the_site(call), await processclient.state(call.node), call.view.now)
-    )
 
 
 async def label_site(call: Call) -> None:
@@ -225,10 +213,9 @@ ROUTES = (
     Route("POST", f"{_PATH}/access", Once(set_access, 204), Right.MANAGE),
     Route("POST", f"{_PATH}/leave", Once(leave, 200, lambda _: {"Warnings": []}), Right.MANAGE),
     Route("GET", f"{_PATH}/credentials", credentials, Right.RELAY),
-    Route("GET", f"{_PATH}/sites", list_sites, Right.MANAGE, VIEWER),
-    Route("GET", f"{_PATH}/sites/{{name}}", inspect_site, Right.MANAGE, VIEWER),
     Route("POST", f"{_PATH}/sites/{{name}}/labels", Once(label_site, 204), Right.MANAGE),
     Route("POST", f"{_PATH}/sites/{{name}}/variables", Once(set_variables, 204), Right.MANAGE),
+    *sites.ROUTES,
     *tokens.ROUTES,
     *recoverykeys.ROUTES,
     *sitebackups.ROUTES,

@@ -26,11 +26,10 @@ from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_response
-from swarmlet.manager import levels
+from swarmlet.manager import incidents, levels
 from swarmlet.manager.fleet import SITES_MAX, admit_site
-from swarmlet.manager.kinds import Delete
 from swarmlet.manager.view import View
-from swarmlet.model import Fleet, FleetSite, FleetToken, Table
+from swarmlet.model import Fleet, FleetSite, FleetToken, SiteHistory, Table
 from swarmlet.model.objects import SINCE
 from swarmlet.model.users import Caller, UserRole, Via
 lazy from swarmlet.identity.fleetca import BadRequest, sign_untrusted
@@ -130,6 +129,20 @@ def _asked_site(fields: Fields, token: FleetToken | None) -> FleetSite:
     return FleetSite(id=rules.check_site_name(name), labels=labels)
 
 
+def _as_it_left(site: FleetSite, history: SiteHistory, token: FleetToken | None) -> FleetSite:
+    """A site that joins again keeps its labels, unless a token from after its leaving fixes others.
+
+    Else it could choose its stacks, its secrets and its users with a token that it has kept.
+    """
+    is_fixed = token is not None and bool(token.site or token.labels)
+    if not history.left_at or (token and is_fixed and token.created_at > history.left_at):
+        return site
+    if not is_fixed and not site.labels.items() <= history.labels.items():
+        advice = "leave out --label, and change them on the hub with `swarmlet fleet update`"
+        raise ApiError(403, f"site {site.id} keeps the labels with which it has left; {advice}")
+    return replace(site, labels=history.labels)
+
+
 def _by_site(call: Call, name: str, token: FleetToken | None = None) -> Call:
     """The history names the site, and not root, as whom the fleet's process calls."""
     caller = Caller(name, UserRole.ADMIN, Via.SITE, token.short_id if token else "")
@@ -150,7 +163,11 @@ async def admit(call: Call) -> Answer:
         if row := _check_token(view, given):  # another site may have been faster
             draft.put(replace(row, uses=row.uses + 1, updated_at=view.now))
         admit_site(view.state, site, view.state.find(Table.FLEET_SITE, site.id))
-        draft.put(replace(site, certificate=certificate, created_at=view.now, updated_at=view.now))
+        history = incidents.history_of(view.state, site.id)
+        new = _as_it_left(site, history, row)
+        draft.put(replace(new, certificate=certificate, created_at=view.now, updated_at=view.now))
+        if history.left_at:
+            draft.put(replace(history, left_at=0.0, labels=frozendict()))
 
     await _by_site(call, site.id, token).control.change(step)
     return json_response({"Certificate": certificate, "Name": site.id}, 201)
@@ -162,6 +179,8 @@ async def remove_site(call: Call) -> None:
 
     def step(view: View, draft: Draft) -> None:
         draft.delete(view.state.find(Table.FLEET_SITE, site.id) or site)
+        if history := view.state.find(Table.SITE_HISTORY, site.id):
+            draft.delete(history)
         _revoke_all(draft, key, view.now)
 
     await call.control.change(step)
@@ -169,8 +188,17 @@ async def remove_site(call: Call) -> None:
 
 async def let_leave(call: Call) -> None:
     """It revokes nothing, or any site could spoil the tokens of others."""
-    site = the_site(call)
-    await _by_site(call, site.id).control.delete(Delete(table=Table.FLEET_SITE, ids=(site.id,)))
+
+    name = the_site(call).id
+
+    def step(view: View, draft: Draft) -> None:
+        if (site := view.state.find(Table.FLEET_SITE, name)) is None:
+            return
+        draft.delete(site)
+        if levels.has(view.state, SINCE[Table.SITE_HISTORY]):
+            incidents.note_departure(draft, site, view.now)
+
+    await _by_site(call, name).control.change(step)
 
 
 ROUTES = (

@@ -23,7 +23,7 @@ from swarmlet.api.http.forwarding import forward
 from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.api.http.router import answer_as
 from swarmlet.api.monitoring import metrics
-from swarmlet.api.monitoring.conditions import assess, managers_to_spare
+from swarmlet.api.monitoring.conditions import assess, backup_schedule, managers_to_spare
 from swarmlet.api.monitoring.site import Site, verdict
 from swarmlet.docker.times import timestamp
 from swarmlet.engine.hostusage import STEPS, read_usage
@@ -134,6 +134,7 @@ def _overview(site: Site, view: View) -> dict[str, Any]:
     state, nodes = view.state, view.state.nodes.values()
     schedules = () if site.is_masked else state.rows(Table.BACKUP_SCHEDULE).values()
     saved = max((one.complete_at for one in schedules), default=0.0)  # also of a former schedule
+    kept = {"backups": backup_schedule(view), "alerts": state.rows(Table.ALERT)}
     return {
         "Nodes": len(nodes),
         "ReadyNodes": sum(node_state(node, view) == "ready" for node in nodes),
@@ -143,6 +144,7 @@ def _overview(site: Site, view: View) -> dict[str, Any]:
         "RunningTasks": sum(map(view.is_ready, state.tasks.values())),
         "ReplicatedVolumes": sum(not volume.removed for volume in state.volumes.values()),
         "LastBackup": timestamp(saved) if saved else None,
+        "Missing": [] if site.is_masked else [name for name, one in kept.items() if not one],
         "IsHub": any(not fleet.site for fleet in state.rows(Table.FLEET).values()),
     }
 
