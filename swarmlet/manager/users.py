@@ -43,12 +43,25 @@ def create(view: View, draft: Draft, user: User) -> str:
     return user.id
 
 
-def set_role(view: View, draft: Draft, name: str, role: UserRole, *, keep_admin: bool) -> None:
-    """With *keep_admin* the last admin stays one, so that nobody locks everybody out."""
+def set_rights(
+    view: View,
+    draft: Draft,
+    name: str,
+    role: UserRole | None,
+    sites: str | None,
+    *,
+    keep_admin: bool,
+) -> None:
+    """None leaves it as it is. With *keep_admin* nobody can lock everybody out."""
     user = find(view.state, name)
-    if role is not UserRole.ADMIN:
+    changed = replace(user, role=role or user.role, sites=user.sites if sites is None else sites)
+    if not _administers(changed):
         _end_as_admin(view.state, draft, user, keep_admin=keep_admin)
-    draft.put(replace(user, role=role, updated_at=view.now))
+    draft.put(replace(changed, updated_at=view.now))
+
+
+def _administers(user: User) -> bool:
+    return user.role is UserRole.ADMIN and not user.sites
 
 
 def remove(view: View, draft: Draft, name: str, *, keep_admin: bool) -> None:
@@ -58,7 +71,7 @@ def remove(view: View, draft: Draft, name: str, *, keep_admin: bool) -> None:
 
 
 def _end_as_admin(state: ClusterState, draft: Draft, user: User, *, keep_admin: bool) -> None:
-    admins = [one.id for one in state.rows(Table.USER).values() if one.role is UserRole.ADMIN]
+    admins = [one.id for one in state.rows(Table.USER).values() if _administers(one)]
     if keep_admin and admins == [user.id]:
         raise Conflicting(f"{user.id} is the last admin; make another user an admin first")
     for invitation in state.rows(Table.INVITATION).values():

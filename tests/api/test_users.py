@@ -54,7 +54,7 @@ async def test_a_session_holds_on_every_manager_until_it_expires_and_writes_noth
     index = site.fake.cluster.state.index
     answer = (await site.sign_in(" Anna ")).json
     token = answer.pop("Token")
-    assert answer["User"] == {"Name": "anna", "Role": "viewer"}
+    assert answer["User"] == {"Name": "anna", "Role": "viewer", "Sites": ""}
     assert site.fake.cluster.state.index == index
     for node in (H1, H2):
         assert (await site.ask(token, "GET", CURRENT, node=node)).json == answer

@@ -133,12 +133,15 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             return row.id, {"Root": _Hidden(row.certificate), "ValidUntil": until}
         case FloatingIp():
             return row.id, {}
-        case JoinToken() | Invitation():
+        case Invitation():
+            return str(row.role), {"ExpiresAt": timestamp(row.expires_at), "Sites": row.sites}
+        case JoinToken():
             return str(row.role), {"ExpiresAt": timestamp(row.expires_at)}
         case User():
             tokens = {token.name: "active" for token in row.tokens}
             password = _Hidden(row.password_hash) if row.password_hash else None
-            return row.id, {"Role": str(row.role), "Password": password, "Tokens": tokens}
+            rights = {"Role": str(row.role), "Sites": row.sites}
+            return row.id, rights | {"Password": password, "Tokens": tokens}
     return None
 
 

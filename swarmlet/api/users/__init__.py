@@ -9,6 +9,7 @@ caller travels with the request, and api/http/rights.py decides what its role ma
     passwords.py    Argon2id, in a thread and one hash at a time
     throttle.py     limits wrong passwords for each address and each name           (pure)
     routes.py       /swarmlet/users and /swarmlet/invitations; manager/users.py has the rules
+    sitelimit.py    what a hub's user may call who is limited to some sites         (pure)
     operators.py    what an operator's update may change of a service or a node     (pure)
 
 What always holds

@@ -56,7 +56,7 @@ def start_session(user: User, session: str, now: float) -> dict[str, Any]:
 def write_login(login: Login) -> dict[str, Any]:
     return {
         "ExpiresAt": timestamp(login.expires_at) if login.expires_at else None,
-        "User": {"Name": login.user.id, "Role": str(login.user.role)},
+        "User": {"Name": login.user.id, "Role": str(login.user.role), "Sites": login.user.sites},
     }
 
 

@@ -51,6 +51,7 @@ from swarmlet.http.upstream import FORWARDED
 from swarmlet.model import Table, User
 from swarmlet.model.users import ANONYMOUS, UserRole
 from swarmlet.util.waiting import Stopped, run_unless
+lazy from swarmlet.api.users import sitelimit
 
 logger = logging.getLogger(__name__)
 
@@ -118,7 +119,12 @@ class Gate:
             now = self._login(token)
             if now is None or not now.allows(login.user.role):
                 raise ApiError(401, NOT_VALID)
+            if now.user.sites:
+                route, params = self._router.find(request.method, request.path)
+                if refusal := sitelimit.refusal(self._state(), now.user, route, params):
+                    raise ApiError(403, refusal)
 
+        check()
         answer = await self._pass_on(replace(request, body=request.body.checked(check)), login)
         if not login.allows(UserRole.ADMIN):
             answer = await redacted(request, answer)

@@ -1,16 +1,16 @@
 """/swarmlet/users and /swarmlet/invitations. Sessions are the gate's own (gate.py).
 
 GET    /swarmlet/users                          [{"Name", "Role", "HasPassword", "Tokens", ...}]
-POST   /swarmlet/users                          {"Name", "Role", "Password"}
+POST   /swarmlet/users                          {"Name", "Role", "Sites", "Password"}
 GET    /swarmlet/users/{name}
-POST   /swarmlet/users/{name}/update            {"Role"}
+POST   /swarmlet/users/{name}/update            {"Role", "Sites"}, or one of them
 POST   /swarmlet/users/{name}/password          {"Password"}, and for one's own "CurrentPassword"
 DELETE /swarmlet/users/{name}
 GET    /swarmlet/users/{name}/tokens            [{"Name", "CreatedAt", "ExpiresAt"}]
 POST   /swarmlet/users/{name}/tokens            {"Name", "TTL": nanoseconds} -> the same and "Token"
 DELETE /swarmlet/users/{name}/tokens/{token}
 DELETE /swarmlet/users/{name}/sessions/{id}     what the gate asks of the leader at a sign-out
-POST   /swarmlet/invitations                    {"Role"} -> {"Token", "ExpiresAt"}
+POST   /swarmlet/invitations                    {"Role", "Sites"} -> {"Token", "ExpiresAt"}
 GET    /swarmlet/invitations                    [{"ID", "Role", "By", "CreatedAt", "ExpiresAt"}]
 DELETE /swarmlet/invitations/{id}
 POST   /swarmlet/invitations/accept             {"Token", "Name", "Password"} -> as a sign-in;
@@ -32,12 +32,13 @@ from swarmlet.api.http.rights import ADMIN, ANYONE, SELF_OR_ADMIN, Right
 from swarmlet.api.users import credentials, passwords
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
-from swarmlet.fields.reader import Fields
+from swarmlet.fields.reader import Field, Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, json_response
-from swarmlet.manager import users
+from swarmlet.manager import levels, users
 from swarmlet.model import ApiToken, Invitation, Table, User
 from swarmlet.model.users import UserRole, check_name, check_password
 from swarmlet.util.numerals import SHORT_ID
+lazy from swarmlet.model.selector import parse_selector
 
 INVITATION_SECONDS: Final = 24 * 3600.0
 TOKEN_SECONDS_MAX: Final = 10 * 365 * 86400.0
@@ -49,6 +50,7 @@ def _write_user(user: User) -> dict[str, Any]:
     return {
         "Name": user.id,
         "Role": str(user.role),
+        "Sites": user.sites,
         "HasPassword": bool(user.password_hash),
         "Tokens": [_write_token(token) for token in user.tokens],
         "CreatedAt": timestamp(user.created_at),
@@ -73,10 +75,21 @@ def _calling_user(call: Call) -> str:
     return call.request.caller.user if call.request.caller else ""
 
 
-async def _new_user(name: str, role: UserRole, password: str) -> User:
+def _read_sites(call: Call, given: Field) -> str:
+    """The selector that limits a user to some sites; "" for no limit."""
+    if sites := given.text(""):
+        parse_selector(sites)
+        if not any(not one.site for one in call.view.state.rows(Table.FLEET).values()):
+            raise ApiError(409, "only the hub of a fleet has users that are limited to sites")
+        # An older manager would give such a user the whole hub.
+        levels.require(call.view.state, levels.RELEASE_1_1, "users that are limited to sites")
+    return sites
+
+
+async def _new_user(name: str, role: UserRole, sites: str, password: str) -> User:
     check_name(name)
-    password_hash = await passwords.hash_password(check_password(password)) if password else ""
-    return User(id=name, role=role, password_hash=password_hash, session_key=_new_key())
+    hashed = await passwords.hash_password(check_password(password)) if password else ""
+    return User(id=name, role=role, sites=sites, password_hash=hashed, session_key=_new_key())
 
 
 async def list_users(call: Call) -> Answer:
@@ -91,18 +104,23 @@ async def inspect_user(call: Call) -> Answer:
 async def create_user(call: Call) -> None:
     fields = Fields(await call.request.body.json())
     asked = fields.text("Name"), fields.choice("Role", UserRole, UserRole.VIEWER)
-    password = fields.text("Password")
+    sites, password = _read_sites(call, fields.field("Sites")), fields.text("Password")
     fields.done()
-    await call.control.change(partial(users.create, user=await _new_user(*asked, password)))
+    user = await _new_user(*asked, sites, password)
+    await call.control.change(partial(users.create, user=user))
 
 
 async def update_user(call: Call) -> None:
     fields = Fields(await call.request.body.json())
-    (given := fields.field("Role")).filled_text()
-    role = given.choice(UserRole, UserRole.VIEWER)
+    role, given, limit = None, fields.field("Role"), fields.field("Sites")
+    sites = None if limit.value is None else _read_sites(call, limit)
+    if sites is None or given.value is not None:
+        given.filled_text()
+        role = given.choice(UserRole, UserRole.VIEWER)
     fields.done()
     name, keep_admin = call.params["name"], bool(_calling_user(call))
-    await call.control.change(partial(users.set_role, name=name, role=role, keep_admin=keep_admin))
+    step = partial(users.set_rights, name=name, role=role, sites=sites, keep_admin=keep_admin)
+    await call.control.change(step)
 
 
 async def remove_user(call: Call) -> None:
@@ -159,11 +177,13 @@ async def revoke_token(call: Call) -> None:
 async def invite(call: Call) -> Answer:
     fields = Fields(await call.request.body.json())
     role = fields.choice("Role", UserRole, UserRole.VIEWER)
+    sites = _read_sites(call, fields.field("Sites"))
     fields.done()
     secret = credentials.INVITATION_PREFIX + secrets.token_hex(32)
     invitation = Invitation(
         id=credentials.digest_of(secret),
         role=role,
+        sites=sites,
         by=_calling_user(call),
         expires_at=call.view.now + INVITATION_SECONDS,
     )
@@ -177,6 +197,7 @@ async def list_invitations(call: Call) -> Answer:
             {
                 "ID": one.id[:SHORT_ID],
                 "Role": str(one.role),
+                "Sites": one.sites,
                 "By": one.by,
                 "CreatedAt": timestamp(one.created_at),
                 "ExpiresAt": timestamp(one.expires_at),
@@ -193,12 +214,12 @@ async def revoke_invitation(call: Call) -> None:
 async def accept_invitation(call: Call) -> Response:
     fields = Fields(await call.request.body.json())
     digest = credentials.digest_of(fields.text("Token"))
-    role = users.find_invitation(call.view, digest).role  # before the costly hash
+    invitation = users.find_invitation(call.view, digest)  # before the costly hash
     if fields.flag("DryRun"):
-        return json_response({"Role": str(role)})
+        return json_response({"Role": str(invitation.role), "Sites": invitation.sites})
     name, password = fields.text("Name"), check_password(fields.text("Password"))
     fields.done()
-    user = await _new_user(name, role, password)
+    user = await _new_user(name, invitation.role, invitation.sites, password)
     await call.control.change(partial(users.accept, digest=digest, user=user))
     return json_response(credentials.start_session(user, secrets.token_hex(16), call.view.now), 201)
 
