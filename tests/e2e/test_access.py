@@ -142,6 +142,9 @@ async def test_a_repository_and_an_operator_stay_off_the_hosts(tmp_path, nursery
             web = {"image": "localhost/app", "command": "sleep 999", "stop_grace_period": "1ms"}
             web |= {"secrets": ["key"], "volumes": [f"{name}:/{name}" for name in volumes]}
             web["deploy"] = {"update_config": {"monitor": "1ms"}}
+            web["deploy"]["placement"] = {
+                "constraints": ["node.role==worker"]
+            }  # it has the volumes
             file = {"services": {"web": web}, "secrets": {"key": {"external": True}}}
             file["volumes"] = {name: {"name": name} for name in volumes}
             return repository.commit({"compose.yaml": json.dumps(file)})[:12]

@@ -118,7 +118,9 @@ async def test_rollouts() -> None:
         await wait_image("web:2", c)
 
         # A hub that is restored from a backup rolls no site back, until a user asks for that.
-        await hub("swarmlet leave --force && swarmlet restore --passphrase-file phrase old")
+        await hub(
+            "swarmlet leave --force && swarmlet restore --take-over --passphrase-file phrase old"
+        )
         await eventually(
             partial(hub, "swarmlet fleet rollout status shop; true"),
             until=lambda said: said.count("ahead") == 2,
