@@ -14,6 +14,7 @@ from swarmlet.cli.declare import Between, Choice, Parsed, argument, command, opt
 from swarmlet.cli.fleet import DURATION, PAIR, PATH
 from swarmlet.cli.output import parse_time, show
 from swarmlet.client.sync import ClientError, Unreachable
+from swarmlet.client.waiting import looks
 from swarmlet.docker.units import parse_size
 
 if TYPE_CHECKING:
@@ -107,7 +108,7 @@ def watch(app: App, stack: str, number: int) -> None:
     shown: dict[str, str] = {}
     warned: set[str] = set()
     answered_at = time.monotonic()
-    while True:
+    for _ in looks(app.client, every=LOOK_SECONDS):
         try:
             rollout = app.client.get(f"{STACKS}/{stack}")
         except ClientError as exc:
@@ -128,8 +129,8 @@ def watch(app: App, stack: str, number: int) -> None:
                     progress(f"{site['Name']}: {warning}")
                     warned.add(warning)
             if outcome := rollout.get("Outcome", OUTCOMES_OF_1_0.get(rollout["Phase"], "failed")):
-                return _conclude(rollout, outcome)
-        time.sleep(LOOK_SECONDS)  # noqa: TID251 (the command line has no event loop)
+                _conclude(rollout, outcome)
+                return
 
 
 def _conclude(rollout: Mapping[str, Any], outcome: str) -> None:
