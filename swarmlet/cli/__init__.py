@@ -7,6 +7,7 @@ How a command runs
     main.py     hands all other command lines to click, which also reports usage errors
     app.py      finds the daemon (flags, variables, a context), holds its client, and turns every
                 error into one line and an exit code
+    manysites.py  runs a command for each site of `--sites`; siteoutput.py merges what they print
 
 Most other files are one command or one group, and are named after it. Several commands share:
     common.py, flags.py      options and helpers; docker/parsing.py parses the values of flags

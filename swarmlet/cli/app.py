@@ -16,7 +16,7 @@ lazy from swarmlet.client.sync import Client
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # typing takes 3 ms to load
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from swarmlet.client.sync import Transport
 
@@ -104,6 +104,9 @@ class App:
             raise Failure(
                 f"{what} works only on the daemon's machine, not via {self.host}; {advice}"
             )
+
+    def check_values(self, values: Mapping[str, object]) -> None:
+        """Gets what click has read, before the command runs. Only `--sites` has rules for it."""
 
     def _warn(self, text: str) -> None:
         if text not in self._warnings:

@@ -204,7 +204,9 @@ def proxied_signals(send: Callable[[str], Any], container: str) -> Iterator[None
             send(signal.Signals(number).name)
 
     names = [signal.Signals[f"SIG{name}"] for name in PROXIED]
-    previous = {number: signal.signal(number, tell) for number in names}
+    previous = {}
+    with suppress(ValueError):  # with --sites this is not the main thread, and gets no signals
+        previous = {number: signal.signal(number, tell) for number in names}
     try:
         yield
     finally:

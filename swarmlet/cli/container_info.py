@@ -23,7 +23,6 @@ from swarmlet.cli.output import (
     inspect_each,
     place,
     render,
-    render_table,
     short_id,
     show,
 )
@@ -116,8 +115,7 @@ def top(app: App, container: str, arguments: tuple[str, ...]) -> None:
     found = app.client.get(f"/containers/{container}/top", **query)
     titles = found["Titles"]
     rows = [dict(zip(titles, row, strict=False)) for row in found["Processes"] or ()]
-    for line in render_table(rows, [(title, title) for title in titles]):
-        emit(line)
+    show(rows, [(title, title) for title in titles], "")
 
 
 @command()

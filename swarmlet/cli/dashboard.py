@@ -19,6 +19,7 @@ from swarmlet.cli.proxies import (
     wait_for_nodes,
 )
 from swarmlet.cli.settings import setting_options
+from swarmlet.cli.user import rights, sites_option
 from swarmlet.sitefile.table import DASHBOARD, write_document
 lazy from swarmlet.cli.history import when
 lazy from swarmlet.model.proxies import parse_listen
@@ -84,13 +85,14 @@ def status(app: App) -> None:
     default="viewer",
     help="What the new user may do.",
 )
+@sites_option
 @pass_app
-def invite(app: App, role: str) -> None:
+def invite(app: App, role: str, sites: str | None) -> None:
     """Print a one-time link at which somebody chooses a name and a password.
 
     swarmlet dashboard invite --role operator
     """
-    emit(_invitation(app, _address(app, _enabled(app)), role))
+    emit(_invitation(app, _address(app, _enabled(app)), role, sites))
 
 
 @command()
@@ -111,7 +113,13 @@ def invitations(app: App, revoke: str, format_: str, quiet: bool) -> None:
         {**one, "By": one["By"] or "root", "Expires": when(one["ExpiresAt"])}
         for one in app.client.get("/swarmlet/invitations")
     ]
-    columns = ("ID", "ID"), ("ROLE", "Role"), ("INVITED BY", "By"), ("EXPIRES", "Expires")
+    columns = (
+        ("ID", "ID"),
+        ("ROLE", "Role"),
+        ("SITES", "Sites"),
+        ("INVITED BY", "By"),
+        ("EXPIRES", "Expires"),
+    )
     show(rows, columns, format_, quiet=quiet)
 
 
@@ -168,7 +176,7 @@ def _address(app: App, found: Any) -> str:
     return f"https://{format_address((hosts[0], port)).removesuffix(':443')}"
 
 
-def _invitation(app: App, address: str, role: str) -> str:
+def _invitation(app: App, address: str, role: str, sites: str | None = None) -> str:
     """The token is in the fragment, which a browser sends to no server."""
-    token = app.client.post("/swarmlet/invitations", {"Role": role})["Token"]
+    token = app.client.post("/swarmlet/invitations", rights(role, sites))["Token"]
     return f"{address}/ui/welcome#{token}"

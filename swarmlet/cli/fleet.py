@@ -40,6 +40,8 @@ COLUMNS = (
     ("VERDICT", "Verdict"),
     ("NODES", "Nodes"),
     ("STACKS", "Stacks"),
+    ("SETTINGS", "Settings"),
+    ("BACKUP", "LastBackup"),
     ("VERSION", "Version"),
     ("LAST SEEN", "LastSeen"),
     ("LABELS", "Labels"),
@@ -196,6 +198,9 @@ def _row(site: Mapping[str, Any], now: float) -> dict[str, str]:
     seen, is_silent = site["LastSeen"], site["Verdict"] == "silent"
     ago = f"{human_age(now - parse_time(seen))} ago" if seen else "unknown"
     problems = [one["Summary"] for one in site["Conditions"] if one["Severity"] != "note"]
+    # A hub that runs 1.0.0 does not send the next two, nor the state of the settings.
+    saved, missing = site.get("LastBackup"), site.get("Missing")
+    problems += [", ".join(f"no {what}" for what in missing)] if missing else []
     return {
         "Name": site["Name"],
         "Verdict": site["Verdict"],
@@ -204,6 +209,8 @@ def _row(site: Mapping[str, Any], now: float) -> dict[str, str]:
             f"{name} {one['Revision']}{_unless_deployed(one)}"
             for name, one in sorted(site["Stacks"].items())
         ),
+        "Settings": site.get("SettingsState", ""),
+        "LastBackup": f"{human_age(now - parse_time(saved))} ago" if saved else "",
         "Version": site["Version"] + _unless_deployed(site["Upgrade"]),
         "LastSeen": ago if is_silent else "now",
         "Labels": ",".join(f"{key}={value}" for key, value in sorted(site["Labels"].items())),
@@ -215,7 +222,7 @@ def _unless_deployed(rollout: Mapping[str, Any] | None) -> str:
     return f" ({rollout['State']})" if rollout and rollout["State"] != "deployed" else ""
 
 
-@command(help="Show sites and their last reports, as JSON.\n\nswarmlet fleet inspect shop07")
+@command(help="Show sites, their reports and their incidents.\n\nswarmlet fleet inspect shop07")
 @document_format_option
 @_sites
 @pass_app

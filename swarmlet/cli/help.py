@@ -35,6 +35,8 @@ ROOT_OPTIONS = (
     ),
     Option("-c", "--context", metavar="NAME", help="The daemon of this context."),
     Option("--site", metavar="NAME", help="This site of the fleet whose hub that daemon is."),
+    Option("--sites", metavar="SELECTOR", help="Each of these sites: all, names, or labels."),
+    Option("-y", "--yes", is_flag=True, help="With --sites: change them without asking."),
     Option("-v", "--version", is_flag=True, help="Show the version."),
 )
 PURPOSE = """A container swarm for the edge: one daemon a host, no Docker, no etcd, no kubelet.

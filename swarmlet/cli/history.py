@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import time
 
-from swarmlet.cli.app import App, emit
+from swarmlet.cli.app import App
 from swarmlet.cli.common import format_option, no_trunc_option
 from swarmlet.cli.declare import Between, argument, command, option, pass_app
-from swarmlet.cli.output import clean_texts, parse_time, render_table, show, show_documents
+from swarmlet.cli.output import clean_texts, parse_time, show, show_documents
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -64,8 +64,7 @@ def _show(
         for entry in entries:
             first, *others = _changes(entry, no_trunc) or [""]
             lines += [_row(entry) | {"Changes": first}, *({"Changes": text} for text in others)]
-        for line in render_table(lines, columns):
-            emit(line)
+        show(lines, columns, "")
 
 
 def _row(entry: Mapping[str, Any]) -> dict[str, str]:

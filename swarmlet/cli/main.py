@@ -9,6 +9,7 @@ from __future__ import annotations
 import difflib
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import closing
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +21,7 @@ from swarmlet.cli import help as helping
 from swarmlet.cli.app import App, Misuse, complain, emit, guard, misused, prepare_streams
 from swarmlet.cli.table import COMMANDS, GROUPS, SHORT, UPDATE, implied_command, load, own_name
 from swarmlet.docker.units import NO, YES
+lazy from swarmlet.cli.manysites import Run
 
 if TYPE_CHECKING:
     ParamType = click.ParamType[Any]  # not subscriptable when it runs before click 8.4
@@ -62,7 +64,9 @@ class Command(click.Command):
 
 def _callback(declared: declare.Command) -> Any:
     def call(**values: Any) -> Any:
-        return declared.call(click.get_current_context().find_object(App) or App(), values)
+        app = click.get_current_context().find_object(App) or App()
+        app.check_values(values)
+        return declared.call(app, values)
 
     return call
 
@@ -263,6 +267,8 @@ class Group(click.Group):
             if self._is_root and name in INSTEAD:
                 hint = f": {INSTEAD[name]}"
             ctx.fail(f"there is no command {name!r}{hint}")
+        if ctx.params.get("sites") is not None:
+            ctx.exit(_run_at_sites(args, **ctx.params))
         return super().resolve_command(ctx, args)
 
     def get_help(self, ctx: click.Context) -> str:
@@ -278,13 +284,32 @@ def click_group(name: str) -> Group:
 @click.option("-H", "--host", default="")
 @click.option("-c", "--context", default="")
 @click.option("--site")
+@click.option("--sites")
+@click.option("-y", "--yes", is_flag=True)
 @click.version_option(VERSION, "-v", "--version", message="swarmlet %(version)s")
 @click.pass_context
-def cli(ctx: click.Context, host: str, context: str, site: str | None) -> None:
+def cli(
+    ctx: click.Context, host: str, context: str, site: str | None, sites: str | None, yes: bool
+) -> None:
+    if yes:
+        ctx.fail("--yes goes with --sites")
     if site == "":  # as from a variable that is not set: the command must not reach the hub itself
         ctx.fail("--site needs the name of a site")
-    ctx.obj = App(host, context, site or "")
+    ctx.obj = ctx.obj or App(host, context, site or "")
     ctx.call_on_close(ctx.obj.close)
+
+
+def _run_at_sites(
+    words: list[str], host: str, context: str, site: str | None, sites: str, yes: bool
+) -> int:
+    if site is not None:
+        raise click.UsageError("--site and --sites exclude each other")
+
+    def run_at(app: App) -> int:
+        return guard(lambda: _run(cli, list(words), "swarmlet", app))
+
+    with closing(App(host, context)) as hub:
+        return Run(hub, words, run_at, agreed=yes).at(sites)
 
 
 def main(arguments: list[str] | None = None) -> None:
@@ -305,9 +330,11 @@ def _words(exc: click.UsageError) -> str:
     return f"No such option '{exc.option_name}'." + (f" Did you mean {near}?" if near else "")
 
 
-def _run(command: click.Command, arguments: list[str] | None, name: str) -> object:
+def _run(
+    command: click.Command, arguments: list[str] | None, name: str, app: App | None = None
+) -> object:
     try:
-        return command.main(arguments, prog_name=name, standalone_mode=False)
+        return command.main(arguments, prog_name=name, standalone_mode=False, obj=app)
     except click.exceptions.NoArgsIsHelpError as exc:
         emit(exc.format_message())
         return 2

@@ -6,6 +6,7 @@ same rows serve the table, `--format json` (one object a line) and templates.
 
 from __future__ import annotations
 
+import sys
 import time
 lazy import json
 lazy import re
@@ -53,6 +54,8 @@ def show(
 
     A template or json comes before *quiet*, as with Docker. Raises Failure for an invalid template.
     """
+    if not (quiet and format_ in ("", "table")) and _is_merged(rows, columns, format_):
+        return
     if quiet and format_ in ("", "table", "raw"):
         lines = [row[key] for row in rows]
     elif format_ in ("", "table"):
@@ -70,6 +73,12 @@ def show(
         lines = [render(template, row) for row in rows]
     for line in lines:
         emit(line)
+
+
+def _is_merged(rows: Sequence[Any], columns: Columns | None, format_: str) -> bool:
+    """With `--sites`, standard output takes the rows, and prints those of all sites together."""
+    merge = getattr(sys.stdout, "merge", None)
+    return merge is not None and bool(merge(rows, columns, format_))
 
 
 def by_name(rows: Iterable[Row]) -> list[Row]:
@@ -98,6 +107,8 @@ def facts(rows: Iterable[tuple[str, str]]) -> list[str]:
 
 def show_documents(documents: Sequence[Any], format_: str) -> None:
     """Print what `inspect` found: indented JSON, or each through a template."""
+    if _is_merged(documents, None, format_):
+        return
     if not format_:
         emit(json.dumps(documents, indent=4, ensure_ascii=False))
     elif format_ == "json":

@@ -208,6 +208,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "upgrade": ("fleet_upgrade:upgrade", "Upgrade swarmlet on sites, in waves"),
             "rollout": ("fleet_rollout:rollout", "Show, pause, resume or roll back rollouts"),
             "update": ("fleet:update", "Change the labels and variables of sites"),
+            "ca": ("fleet_ca:ca", "Print the roots of the sites' CAs as one bundle"),
             "unlock-key": ("fleet:unlock_key", "Show the recovery key of a site's managers"),
             "backup-access": ("fleet:backup_access", "Print all that opens a site's backups"),
             "rm": ("fleet:rm", "Remove sites"),

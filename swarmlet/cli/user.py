@@ -22,6 +22,7 @@ ROLES = Choice("viewer", "operator", "admin")
 COLUMNS = (
     ("NAME", "Name"),
     ("ROLE", "Role"),
+    ("SITES", "Sites"),
     ("PASSWORD", "Password"),
     ("TOKENS", "Tokens"),
     ("CREATED", "Created"),
@@ -44,6 +45,23 @@ def _stdin_option[F: Callable[..., Any]](function: F) -> F:
     return option("--password-stdin", is_flag=True, help=text)(function)
 
 
+def _parse_sites(text: str) -> str:
+    """To the daemon an empty one means no limit. It checks the rest."""
+    if not text:
+        raise ValueError("is empty; write `all`, names or labels")
+    return text
+
+
+def sites_option[F: Callable[..., Any]](function: F) -> F:
+    text = "On a hub: allow only these sites (all, names or labels), and nothing on the hub."
+    return option("--sites", type=Parsed(_parse_sites, "selector"), help=text)(function)
+
+
+def rights(role: str | None, sites: str | None) -> dict[str, str]:
+    """Only what was given, since a daemon that runs 1.0.0 refuses `Sites`."""
+    return {key: text for key, text in (("Role", role), ("Sites", sites)) if text is not None}
+
+
 def read_secret(
     from_stdin: bool, title: str, *, twice: bool = False, flag: str = "--password-stdin"
 ) -> str:
@@ -59,11 +77,14 @@ def read_secret(
 
 @command()
 @option("--role", type=ROLES, default="viewer", help="What the user may do.")
+@sites_option
 @_stdin_option
 @option("--no-password", is_flag=True, help="For a program, which only uses API tokens.")
 @argument("name", type=NAME)
 @pass_app
-def add(app: App, name: str, role: str, password_stdin: bool, no_password: bool) -> None:
+def add(
+    app: App, name: str, role: str, sites: str | None, password_stdin: bool, no_password: bool
+) -> None:
     """Add a user, and ask for the password.
 
     A viewer sees state and logs. An operator also scales, restarts, rolls back and drains. An admin
@@ -77,7 +98,8 @@ def add(app: App, name: str, role: str, password_stdin: bool, no_password: bool)
     if any(user["Name"] == name for user in app.client.get(PATH)):
         raise Failure(f"user {name} already exists; choose another name")
     password = "" if no_password else read_secret(password_stdin, "Password", twice=True)
-    emit(app.client.post(PATH, {"Name": name, "Role": role, "Password": password})["Name"])
+    user = {"Name": name, "Password": password, **rights(role, sites)}
+    emit(app.client.post(PATH, user)["Name"])
 
 
 @command(help="List users.\n\nswarmlet user ls")
@@ -89,6 +111,7 @@ def ls(app: App, format_: str, quiet: bool) -> None:
         {
             "Name": user["Name"],
             "Role": user["Role"],
+            "Sites": user.get("Sites", ""),
             "Password": "yes" if user["HasPassword"] else "no",
             "Tokens": str(len(user["Tokens"])),
             "Created": ago(parse_time(user["CreatedAt"]), time.time()),
@@ -98,12 +121,18 @@ def ls(app: App, format_: str, quiet: bool) -> None:
     show(rows, COLUMNS, format_, quiet=quiet, key="Name")
 
 
-@command(help="Change the role of a user.\n\nswarmlet user update anna --role admin")
-@option("--role", type=ROLES, required=True, help="What the user may do.")
+@command(help="Change the role or the sites of a user.\n\nswarmlet user update anna --role admin")
+@option("--role", type=ROLES, help="What the user may do.")
+@sites_option
+@option("--unlimited", is_flag=True, help="Remove the limit to some sites.")
 @argument("name", type=NAME)
 @pass_app
-def update(app: App, name: str, role: str) -> None:
-    app.client.post(f"{PATH}/{name}/update", {"Role": role})
+def update(app: App, name: str, role: str | None, sites: str | None, unlimited: bool) -> None:
+    if sites and unlimited:
+        raise Misuse("--sites and --unlimited exclude each other")
+    if not (changes := rights(role, "" if unlimited else sites)):
+        raise Misuse("give --role, --sites or --unlimited")
+    app.client.post(f"{PATH}/{name}/update", changes)
     emit(name)
 
 
