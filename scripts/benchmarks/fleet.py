@@ -1,4 +1,4 @@
-"""What do 100 and 1,000 idle sites cost their hub?
+"""What do 100 and 1,000 sites cost their hub, and how soon does it reach all of them?
 
 The hub is a real daemon on a lab host. The sites are real agents with real connections, all in one
 process on a second host (fleet_sites.py); only their daemons are left out.
@@ -43,6 +43,32 @@ async def measure(report: Report, side: str, *, quick: bool) -> None:
                 began = time.perf_counter()
                 await hub.run("swarmlet", "fleet", "ls")
                 report.add(side, f"fleet ls, {count} sites", "s", time.perf_counter() - began)
+            await _measure_commands(report, side, lab, count)
+
+
+async def _measure_commands(report: Report, side: str, lab: Lab, count: int) -> None:
+    """The CPU time still says something when other programs keep the machine busy."""
+    hub, sites = lab.hosts
+
+    async def timed(name: str, line: str) -> str:
+        at_hub, at_sites, began = account(hub), account(sites), time.perf_counter()
+        done = await hub.run("bash", "-c", f"TIMEFORMAT='%U %S'; time {line}", within=600)
+        report.add(side, f"{name}, {count} sites", "s", time.perf_counter() - began)
+        for part, seconds in (
+            ("command", sum(map(float, done.stderr.split()[-2:]))),
+            ("hub", account(hub).cpu_since(at_hub)),
+            ("sites", account(sites).cpu_since(at_sites)),
+        ):
+            report.add(side, f"{name}: CPU of the {part}, {count} sites", "s", seconds)
+        return done.stdout
+
+    said = await timed("--sites all status", "swarmlet --sites all status")
+    assert said.count("All is well.") == count, said
+    file = hub.folder / "site.yaml"
+    file.write_text(f"alerts: {{ops: {{to: 'https://alerts.example.com/{count}'}}}}\n")
+    await timed("change of settings", f"swarmlet fleet configure -f {file} --waves 100% --soak 0")
+    states = await hub.run("swarmlet", "fleet", "ls", "--format", "{{.Settings}}")
+    assert states.stdout.split() == ["current"] * count, states.stdout
 
 
 async def _wait_connected(hub: Host, count: int) -> None:
