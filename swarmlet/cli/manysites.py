@@ -91,7 +91,7 @@ class _SiteClient(Client):
         super().__init__(app.host, **settings)
         self._before = before
 
-    def _ask(self, method: str, *arguments: Any) -> Any:  # type: ignore[override]
+    def _ask(self, method: str, *arguments: Any) -> Any:
         self._before(method)
         return super()._ask(method, *arguments)
 
