@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
@@ -14,6 +15,7 @@ from tests.addons.dashboard.apitypes import check_types
 from tests.addons.dashboard.browser import (
     PASSWORD,
     Visitor,
+    call,
     chromium,
     close_pages,
     get,
@@ -162,6 +164,20 @@ def test_a_site_is_managed_through_the_hub(fleet: Fleet) -> None:
     otto.sees("2/2")
     on(fleet.hub, "user", "update", "--role=viewer", "otto")
     expect(otto.button("Scale")).to_have_count(0)
+
+
+def test_a_user_who_is_limited_to_sites_sees_only_those(fleet: Fleet) -> None:
+    user = {"Name": "nora", "Role": "viewer", "Sites": "ring=canary", "Password": PASSWORD}
+    call(fleet.hub.api, "POST", "/swarmlet/users", json.dumps(user).encode())
+    nora = fleet.visit("nora", "")
+    expect(nora.row("north")).to_contain_text("No backups")
+    expect(nora.row("south")).to_have_count(0)
+    expect(nora.page.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(
+        "Fleet"
+    )
+    nora.follow("north")
+    nora.sees_heading(fleet.north.name)
+    assert not nora.faults
 
 
 def test_a_site_that_allows_only_viewing_goes_silent(fleet: Fleet) -> None:

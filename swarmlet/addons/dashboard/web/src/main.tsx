@@ -2,7 +2,7 @@ import { Compass } from "lucide-preact";
 import { render } from "preact";
 import { useEffect, useErrorBoundary, useLayoutEffect, useState } from "preact/hooks";
 import { LocationProvider, Route, Router, useLocation } from "preact-iso/router";
-import { checkSession, user } from "./api/client.ts";
+import { checkSession, seesOnlySites, user } from "./api/client.ts";
 import { Empty, Message, Notice, Page, type Parent } from "./components/basics.tsx";
 import { Shell } from "./components/Shell.tsx";
 import { link, SCOPE } from "./lib/links.ts";
@@ -29,7 +29,7 @@ function App() {
     <Shell key={`${user.value.Name} ${user.value.Role}`}>
       <Boundary>
         <Router>
-          <Route path={link("")} component={Overview} />
+          <Route path={link("")} component={seesOnlySites() ? Fleet : Overview} />
           <Route path={link("fleet")} component={Fleet} />
           <Route path={`${link("fleet")}/:name`} component={RolloutPage} />
           <Route path={link("stacks")} component={Stacks} />

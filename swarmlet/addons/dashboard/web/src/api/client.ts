@@ -12,7 +12,7 @@ const READ_SECONDS = 18;
 const WRITE_SECONDS = 120;
 
 /** Undefined until the daemon has said whether the stored session is valid. */
-export const user = signal<{ Name: string; Role: Role } | null | undefined>(
+export const user = signal<Session["User"] | null | undefined>(
   localStorage.getItem(KEY_ITEM) ? undefined : null,
 );
 /** Why the user has to sign in again. */
@@ -130,7 +130,7 @@ export function openSocket(target: string): WebSocket {
 // The session.
 
 interface Session {
-  User: { Name: string; Role: Role };
+  User: { Name: string; Role: Role; Sites: string };
   Key: string;
 }
 
@@ -156,7 +156,7 @@ export async function checkInvitation(Token: string): Promise<string> {
 /** Asks whom the stored session belongs to, and which role that user has now. */
 export async function checkSession(abort?: AbortSignal): Promise<void> {
   const { User } = await call<Session>("GET", "/swarmlet/sessions/current", undefined, abort);
-  if (key() && (User.Name !== user.value?.Name || User.Role !== user.value.Role)) user.value = User;
+  if (key() && JSON.stringify(User) !== JSON.stringify(user.value)) user.value = User;
 }
 
 /** Without its key the cookie is of no use, also if no manager hears of the sign-out. */
@@ -176,6 +176,9 @@ const ROLES: Role[] = ["viewer", "operator", "admin"];
 
 /** Whether the site that is shown allows its hub only to view. */
 export const isViewOnly = signal(false);
+
+/** A user who is limited to some sites sees nothing of the hub but their list. */
+export const seesOnlySites = () => !SITE && !!user.value?.Sites;
 
 /** Only for what to offer. The daemon decides what is allowed. */
 export function may(role: Role): boolean {

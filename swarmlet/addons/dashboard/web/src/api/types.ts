@@ -275,6 +275,19 @@ export interface Site {
   Stacks: Record<string, SiteProgress>;
   Upgrade: SiteProgress | null;
   LastSeen: string | null;
+  LastBackup: string | null;
+  /** Of "backups" and "alerts", what the site has not set up. */
+  Missing: string[];
+  /** "" if the hub gives it no settings. */
+  SettingsState: string;
+  /** Only when one site is asked for. The newest first. */
+  Incidents?: {
+    ID: string;
+    Severity: Severity;
+    Summary: string;
+    BeganAt: string;
+    EndedAt: string | null;
+  }[];
 }
 
 export interface RolloutSite {
@@ -320,6 +333,7 @@ export interface Token {
 export interface Invitation {
   ID: string;
   Role: Role;
+  Sites: string;
   By: string;
   CreatedAt: string;
   ExpiresAt: string;
@@ -334,6 +348,8 @@ export interface Author {
 export interface User {
   Name: string;
   Role: Role;
+  /** The selector of the sites to which the user is limited; "" for no limit. */
+  Sites: string;
   HasPassword: boolean;
   Tokens: Token[];
   CreatedAt: string;

@@ -24,7 +24,7 @@ import {
 } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { useLocation } from "preact-iso/router";
-import { isViewOnly, may, signOut, user } from "../api/client.ts";
+import { isViewOnly, may, seesOnlySites, signOut, user } from "../api/client.ts";
 import { doubt, lost, restartReads, useLive, useStatus } from "../api/live.ts";
 import type { Site } from "../api/types.ts";
 import { capitalized, clock, date } from "../lib/format.ts";
@@ -70,6 +70,8 @@ const GROUPS: [string, Item[]][] = [
     ],
   ],
 ];
+
+const ONLY_SITES: typeof GROUPS = [["", [["Fleet", link(""), Network]]]];
 
 function asset(rel: string): string {
   return document.querySelector<HTMLLinkElement>(`link[rel=${rel}]`)?.href ?? "";
@@ -140,7 +142,7 @@ export function Shell({ children }: Parent) {
   );
 }
 
-const useSite = () => useLive<Site>(`/swarmlet/fleet/sites/${SITE}`, { every: 10 }).data;
+export const useSite = () => useLive<Site>(`/swarmlet/fleet/sites/${SITE}`, { every: 10 }).data;
 
 function LastSeen() {
   const site = useSite();
@@ -184,7 +186,7 @@ function Navigation({ path, onChoose }: { path: string; onChoose: () => void }) 
   ];
   return (
     <nav aria-label="Main">
-      {GROUPS.map(([title, items]) => (
+      {(seesOnlySites() ? ONLY_SITES : GROUPS).map(([title, items]) => (
         <div key={title}>
           {title && <p>{title}</p>}
           {items

@@ -17,6 +17,7 @@ import {
   Section,
   Time,
 } from "../components/basics.tsx";
+import { useSite } from "../components/Shell.tsx";
 import { Table } from "../components/Table.tsx";
 import { capitalized, duration, imageName, plural, SECOND } from "../lib/format.ts";
 import { link, siteLink } from "../lib/links.ts";
@@ -40,6 +41,10 @@ const TONES: Record<string, State["tone"]> = {
   unhealthy: "critical",
   paused: "warning",
   offline: "warning",
+  drifted: "warning",
+  outdated: "warning",
+  "too old": "warning",
+  current: "good",
   rolling: "busy",
   deploying: "busy",
   soaking: "busy",
@@ -140,10 +145,71 @@ function Sites({ sites }: { sites: Site[] }) {
         { title: "Nodes", value: (one) => (one.Nodes ? `${one.ReadyNodes}/${one.Nodes}` : "") },
         { title: "Stacks", value: stacksOf },
         { title: "Version", value: (one) => one.Version + unlessDeployed(one.Upgrade) },
+        {
+          title: "Last backup",
+          rank: (one) => -Date.parse(one.LastBackup ?? "1970"),
+          cell: (one) => one.LastBackup && <Time at={one.LastBackup} />,
+        },
+        {
+          title: "Settings",
+          value: (one) => [one.SettingsState, ...one.Missing.map((what) => `no ${what}`)].join(" "),
+          cell: (one) =>
+            (one.SettingsState || one.Missing.length > 0) && <SiteSettings site={one} />,
+        },
         { title: "Labels", value: (one) => labelsOf(one.Labels) },
         { title: "Problem", value: problemOf, cell: remarkOf, look: "wide" },
       ]}
     />
+  );
+}
+
+function SiteSettings({ site: { SettingsState, Missing } }: { site: Site }) {
+  return (
+    <span class="row">
+      {SettingsState && <Badge {...stateOf(SettingsState)} />}
+      {Missing.map((what) => (
+        <Badge key={what} tone="warning" label={`No ${what}`} />
+      ))}
+    </span>
+  );
+}
+
+/** The hub keeps them, so they are there also while the site is silent. */
+export function Incidents() {
+  const incidents = useSite()?.Incidents;
+  if (!incidents?.length) return null;
+  return (
+    <Section title="Incidents of the last 30 days">
+      <Table
+        label="incidents"
+        rows={incidents}
+        rowKey={(one) => `${one.ID} ${one.BeganAt}`}
+        sortedBy="Began"
+        columns={[
+          { title: "Problem", value: (one) => capitalized(one.Summary) },
+          {
+            title: "Severity",
+            value: (one) => one.Severity,
+            cell: ({ Severity }) => (
+              <Badge
+                tone={Severity === "note" ? "neutral" : Severity}
+                label={capitalized(Severity)}
+              />
+            ),
+          },
+          {
+            title: "Began",
+            rank: (one) => -Date.parse(one.BeganAt),
+            cell: (one) => <Time at={one.BeganAt} />,
+          },
+          {
+            title: "Lasted",
+            value: ({ BeganAt, EndedAt }) =>
+              EndedAt ? duration((Date.parse(EndedAt) - Date.parse(BeganAt)) / 1000) : "It goes on",
+          },
+        ]}
+      />
+    </Section>
   );
 }
 

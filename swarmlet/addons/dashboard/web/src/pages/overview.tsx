@@ -7,7 +7,9 @@ import { useUsage } from "../components/graphs.tsx";
 import { Conditions, NodeBadge } from "../components/tables.tsx";
 import { compareText, plural } from "../lib/format.ts";
 import { link } from "../lib/links.ts";
+import { SITE } from "../lib/site.ts";
 import * as swarm from "../lib/swarm.ts";
+import { Incidents } from "./fleet.tsx";
 
 /** Nodes that get a card, and services that a card names. Those with trouble come first. */
 const CARDS_MAX = 24;
@@ -38,6 +40,7 @@ export function Overview() {
           {(all) => <Cards nodes={all} services={services} tasks={tasks} />}
         </Loaded>
       </Section>
+      {SITE && <Incidents />}
     </Page>
   );
 }

@@ -30,6 +30,9 @@ const ROLES: Record<Role, string> = {
   admin: "May do everything, which includes root on all nodes.",
 };
 
+const roleOf = ({ Role, Sites }: { Role: Role; Sites: string }) =>
+  capitalized(Role) + (Sites && ` of the sites ${Sites}`);
+
 function RoleField({ current = "viewer" }: { current?: Role }) {
   return (
     <fieldset class="choices">
@@ -111,7 +114,7 @@ export function Users() {
                 value: (one) => one.Name,
                 cell: (one) => <a href={link("users", one.Name)}>{one.Name}</a>,
               },
-              { title: "Role", value: (one) => capitalized(one.Role) },
+              { title: "Role", value: roleOf },
               {
                 title: "Signs in with",
                 value: (one) => (one.HasPassword ? "Password" : "Tokens only"),
@@ -150,7 +153,7 @@ function Invitations() {
         rows={open}
         rowKey={(one) => one.ID}
         columns={[
-          { title: "Role", value: (one) => capitalized(one.Role) },
+          { title: "Role", value: roleOf },
           { title: "Invited by", value: (one) => one.By || "root" },
           {
             title: "Created",
@@ -218,11 +221,11 @@ export function UserPage({ name }: { name: string }) {
   return (
     <Page title={name} parent={["Users", link("users")]} actions={actions}>
       <Loaded from={live}>
-        {({ Role, CreatedAt }) => (
+        {({ Role, Sites, CreatedAt }) => (
           <>
             <Facts
               facts={[
-                ["Role", capitalized(Role)],
+                ["Role", roleOf({ Role, Sites })],
                 ["Rights", ROLES[Role]],
                 ["Added", <Time key="" at={CreatedAt} />],
               ]}
@@ -236,7 +239,7 @@ export function UserPage({ name }: { name: string }) {
 }
 
 export function Account() {
-  const { Name, Role } = user.value ?? { Name: "", Role: "viewer" };
+  const { Name, Role, Sites } = user.value ?? { Name: "", Role: "viewer", Sites: "" };
   const choose = (one: Theme) => () => {
     theme.value = one;
   };
@@ -245,7 +248,7 @@ export function Account() {
       <Facts
         facts={[
           ["Name", Name],
-          ["Role", capitalized(Role)],
+          ["Role", roleOf({ Role, Sites })],
           ["Rights", ROLES[Role]],
         ]}
       />
