@@ -102,7 +102,7 @@ async def test_a_directory_binds_its_replica_and_a_file_does_not():
         await eventually(bindings, until=lambda answer: json.loads(answer.body))
         await h1.run("swarmlet", "node", "update", "--availability", "active", "h1")
         warning = await said(h1, "node", "update", "--availability", "drain", "h2")
-        assert f"active again: db.1 ({directory})\n" in warning
+        assert f"active again: its data is on this node: {directory}\n" in warning
         for name in ("file", "cache"):
             await eventually(partial(site.hosts_of, name), until=["h1"].__eq__)
         waits = f"db.1 waits for volume {directory} on node h2 (availability drain)"
