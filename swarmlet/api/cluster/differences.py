@@ -107,8 +107,8 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
         case Upgrade():
             return "swarmlet", {"Version": row.release, "Phase": str(row.phase), "Hold": row.hold}
         case FollowedStack() if row.source == SOURCE:  # its credentials are the order's files
-            revision, _, variables = parse_order_id(row.settings["ID"])
-            return row.id, {"HubRevision": revision, "Variables": _Hidden(variables)}
+            revision, _, serial = parse_order_id(row.settings["ID"])
+            return row.id, {"HubRevision": revision, "Variables": _Hidden(serial)}
         case FollowedStack():
             hidden = {"Credentials": _Hidden(dict(row.credentials))} if row.credentials else {}
             timing = {"Every": row.every, "Window": row.window, "CorrectDrift": row.corrects_drift}

@@ -273,7 +273,8 @@ class ServiceLogs:
         part_bytes = min(piece_bytes // PARTS, PART_BYTES_MAX)
         node, grep = _view(self._call).state.nodes.get(source.task.node), ""
         if options.grep is not None and node and node.facts.schema < levels.RELEASE_1_1:
-            options, grep = replace(options, tail=None, grep=None), options.grep
+            grep = options.grep
+            options = replace(options, tail=None, grep=None)
         runs = _Runs(options, source.place, grep)
         try:
             log = self._read(source, replace(options, piece_bytes=piece_bytes))
