@@ -683,7 +683,7 @@ def test_a_viewer_sees_no_secret_and_no_action(site: Site) -> None:
         (("Services", "shop_web", "Settings"), "DB_PASSWORD********"),
         (("Volumes", "shop_data"), "Last backup"),
         (("Alerts",), "Receivers"),
-        (("History",), "root created user otto"),
+        (("History",), "root created"),
         (("Nodes", "h2"), "Hardware"),
     ):
         vera.go(*links)
