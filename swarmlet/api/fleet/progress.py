@@ -45,10 +45,15 @@ def orders_of(state: ClusterState) -> Iterator[tuple[FleetSite, FleetRevision, s
                 yield site, found[0], _id_of(site, *found)
 
 
-def site_orders(state: ClusterState, site: FleetSite, link: Mapping[str, Any]) -> dict[str, Any]:
-    """How far *site* is with each of its orders, by the name of the rollout."""
+def site_orders(
+    state: ClusterState,
+    site: FleetSite,
+    link: Mapping[str, Any],
+    stacks: Mapping[str, Sequence[FleetRevision]] | None = None,
+) -> dict[str, Any]:
+    """How far *site* is with its order of each of *stacks*, or of all, by the rollout's name."""
     reported, found = rollouts_in(link.get("Report") or {}), {}
-    for name, revisions in by_stack(state).items():
+    for name, revisions in (stacks or by_stack(state)).items():
         order = order_for(revisions, state.rows(Table.ROLLOUT)[name], site)
         if order is None or not order[1] or (link.get("Report") or {}).get("ViewOnly"):
             continue

@@ -8,7 +8,7 @@ PUT /swarmlet/fleet/problems     from the hub's process: {"Sites": [{"Name", "Pr
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -24,7 +24,7 @@ from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, Response, json_list_response, json_response
 from swarmlet.manager import incidents, rollouts, users
 from swarmlet.manager.view import View
-from swarmlet.model import FleetSite, SiteIncident, Table
+from swarmlet.model import FleetRevision, FleetSite, SiteIncident, Table
 from swarmlet.model.fleet import SETTINGS
 from swarmlet.model.selector import parse_selector
 
@@ -32,27 +32,34 @@ from swarmlet.model.selector import parse_selector
 _SETTINGS_STATES = frozendict(deployed="current", deploying="outdated", offline="unknown")
 
 
-def _settings_state(state: ClusterState, site: FleetSite, link: Mapping[str, Any]) -> str:
-    """It is empty if the hub has no settings for *site*."""
+def _settings_revisions(state: ClusterState) -> Sequence[FleetRevision]:
+    return rollouts.by_stack(state).get(SETTINGS, ())
+
+
+def _settings_state(
+    state: ClusterState,
+    revisions: Sequence[FleetRevision],
+    site: FleetSite,
+    link: Mapping[str, Any],
+) -> str:
+    """It is empty if none of the *revisions* of the settings is for *site*."""
     report = link.get("Report") or {}
-    if state.find(Table.ROLLOUT, SETTINGS) is None or report.get("ViewOnly"):
+    own = [one for one in revisions if not one.withdrawn and rollouts.selects(one.selector, site)]
+    if not own or report.get("ViewOnly"):
         return ""
-    revisions = [
-        one.number
-        for one in rollouts.by_stack(state).get(SETTINGS, ())
-        if not one.withdrawn and rollouts.selects(one.selector, site)
-    ]
-    order = site_orders(state, site, link).get(SETTINGS)
-    if order is None or order["Revision"] < max(revisions, default=0):
-        return "outdated" if revisions else ""  # its wave has not begun, or it went back
+    order = site_orders(state, site, link, {SETTINGS: revisions}).get(SETTINGS)
+    if order is None or order["Revision"] < own[-1].number:
+        return "outdated"  # its wave has not begun, or it went back
     if order["State"] == "deployed" and report["Drift"]:
         return "drifted"
     return str(_SETTINGS_STATES.get(order["State"], order["State"]))
 
 
-def _write(view: View, site: FleetSite, process: Mapping[str, Any]) -> dict[str, Any]:
+def _write(
+    view: View, revisions: Sequence[FleetRevision], site: FleetSite, process: Mapping[str, Any]
+) -> dict[str, Any]:
     link = process.get("Sites", {}).get(site.id, {})
-    settings = {"SettingsState": _settings_state(view.state, site, link)}
+    settings = {"SettingsState": _settings_state(view.state, revisions, site, link)}
     return {"LastBackup": None, "Missing": [], **write_site(site, process, view.now), **settings}
 
 
@@ -61,7 +68,12 @@ async def list_sites(call: Call) -> Answer:
     process, view, caller = await processclient.state(call.node), call.view, call.request.caller
     limit = users.find(view.state, caller.user).sites if caller and caller.user else ""
     selector, rows = parse_selector(limit or "all"), view.state.rows(Table.FLEET_SITE).values()
-    sites = [_write(view, one, process) for one in rows if selector.selects(one.id, one.labels)]
+    revisions = _settings_revisions(view.state)
+    sites = [
+        _write(view, revisions, one, process)
+        for one in rows
+        if selector.selects(one.id, one.labels)
+    ]
     sites.sort(key=lambda one: (VERDICTS.index(one["Verdict"]), not one["Missing"], one["Name"]))
     return await json_list_response(sites)
 
@@ -79,7 +91,8 @@ async def inspect_site(call: Call) -> Answer:
         }
         for one in reversed(incidents.recent(stored, call.view.now))
     ]
-    return json_response(_write(call.view, site, process) | {"Incidents": shown})
+    row = _write(call.view, _settings_revisions(call.view.state), site, process)
+    return json_response(row | {"Incidents": shown})
 
 
 def _read_problem(fields: Fields, now: float) -> SiteIncident:

@@ -24,7 +24,7 @@ OF_ONE_SITE: Final = frozenset(
 
 
 def refusal(state: ClusterState, user: User, route: Route, params: Mapping[str, str]) -> str:
-    """Why *user*, who has such a limit, may not make this call; "" if they may."""
+    """Why the limited *user* may not make this call; "" if they may."""
     asked, limit = (route.method, route.pattern), f"{user.id} is limited to the sites {user.sites}"
     if asked == LIST or (route.access.is_self_service and params["name"] == user.id):
         return ""
