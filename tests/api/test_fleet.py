@@ -337,7 +337,7 @@ async def test_a_site_gets_only_its_own_variables_and_the_blobs_of_its_own_image
 
     orders = Orders(fleet)
     await orders.load()
-    report = {"ViewOnly": False, "Stacks": {}}
+    report = {"ViewOnly": False, "Stacks": {}, "TakesSettings": True}
     assert orders.message_for("a", report)["Variables"] == {"KEY": "s3cret-a"}
     assert not any(orders.message_for("b", report).values())
     assert orders.message_for("a", report | {"ViewOnly": True}) is None
