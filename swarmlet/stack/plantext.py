@@ -49,6 +49,9 @@ def write_changes(
                 is_next = FIRST_NAME in labels
                 verb, title = (UPDATE, f"{title}: changed") if is_next else (verb, f"{title}: new")
         rows.append(_row(verb, kind, name, title, change.lines))
+    # A service that stays as it is may never have run, and so have no volume yet.
+    changing = (stack.services.get(one.name) for one in changes if one.kind == "service")
+    new_volumes = volume_names(filter(None, changing)).intersection(new_volumes)
     volumes = [
         _row(CREATE, "volume", name, f"{name.removeprefix(f'{stack.name}_')}: {text}")
         for name, text in _volumes(stack, new_volumes).items()

@@ -26,6 +26,7 @@ from tests.api.serving import open_sockets
 
 #: The command line's clock: three minutes after everything in the fake happened.
 LATER = NOW + 180
+ASK, WAIT_FOR_ALL = Submitted._ask, deployer._Watcher.wait_for_all
 
 
 class Shell:
@@ -84,16 +85,14 @@ class Shell:
 
 
 def _deploy_when_asked(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    ask, wait = Submitted._ask, deployer._Watcher.wait_for_all
-
     def run_and_ask(submitted: Submitted, **options: Any) -> Any:
         if shell.runs_deployments:
             shell.run_deployments()
-        return ask(submitted, **options)
+        return ASK(submitted, **options)
 
     def wait_for_all(watcher: Any, *, is_last: bool) -> None:
         if shell.judges_detached or not watcher._send.__self__._submission.detach:
-            wait(watcher, is_last=is_last)
+            WAIT_FOR_ALL(watcher, is_last=is_last)
 
     monkeypatch.setattr(Submitted, "_ask", run_and_ask)
     monkeypatch.setattr(deployer._Watcher, "wait_for_all", wait_for_all)

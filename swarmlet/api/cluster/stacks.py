@@ -271,7 +271,7 @@ async def begin(call: Call) -> None:
     state, activity, deployment = call.view.state, call.control.stack_activity, call.deployment
     warnings = fields.texts("Warnings")
     if (returns_to := fields.field("ReturnsTo").integer_or_none()) is not None:
-        warnings += stacks.rollback_warnings(state, name, returns_to)
+        warnings = stacks.rollback_warnings(state, name, returns_to) + warnings
     asked = {
         "atomic": fields.flag("Atomic"),
         "source": fields.text("Source")[:SOURCE_CHARACTERS_MAX],
