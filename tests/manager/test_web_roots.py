@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from swarmlet.api.monitoring.ingress import ingress_notes
+from swarmlet.api.monitoring.ingress import root_conditions
 from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.files.tlskeys import load_site
@@ -105,7 +105,7 @@ class Site(World):
         return {host: row.pem for host, row in self.state.rows(Table.CERTIFICATE).items()}
 
     def notes(self) -> dict[str, str]:
-        return {note.subject: note.summary for note in ingress_notes(self.view)}
+        return {note.subject: note.summary for note in root_conditions(self.view)}
 
 
 def test_a_stolen_key_is_good_only_for_the_names_of_the_site() -> None:

@@ -25,7 +25,7 @@ def ingress_conditions(site: Site, view: View, found: Sequence[Condition]) -> li
     critical = (one for one in found if one.severity is Severity.CRITICAL)
     down = {one.subject for one in critical if one.kind.startswith("service-")}
     routes = () if site.ingress is None else _of_routes(view, site.ingress, down)
-    return [*routes, *_shared(view), *_of_root(view)]
+    return [*routes, *_shared(view), *root_conditions(view)]
 
 
 def _shared(view: View) -> Iterator[Condition]:
@@ -78,7 +78,7 @@ def _errors(service: str, what: str, nodes: Sequence[ProxyState]) -> Iterator[Co
         return
 
 
-def _of_root(view: View) -> Iterator[Condition]:
+def root_conditions(view: View) -> Iterator[Condition]:
     def note(subject: str, summary: str, cause: str, flag: str) -> Condition:
         command = f"swarmlet ingress ca {flag}"
         return Condition("ingress-ca", subject, Severity.NOTE, summary, cause, command)
