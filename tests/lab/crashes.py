@@ -11,8 +11,8 @@ from typing import Any
 
 import trio
 
-from tests.lab import leftovers
 from tests.lab.host import DEATH_SECONDS, Host
+from tests.lab.leftovers import look
 from tests.lab.waiting import eventually
 from tests.seeds import some_of
 
@@ -63,7 +63,7 @@ async def dying(host: Host, change: int) -> AsyncIterator[Path]:
 
 async def picture(host: Host) -> set[str]:
     """What a container could leave: all but processes, whose pids differ, on host and disk."""
-    here = await leftovers.look(host) - host.baseline  # a mount of the machine's may go meanwhile
+    here = await look(host) - host.baseline  # a mount of the machine's may go meanwhile
     # What a daemon had in hand when it was killed stays known until the host reboots.
     here -= {f"file {host.run_dir}/ends.json"}
     found = [entry for entry in here if not entry.startswith("process")]
