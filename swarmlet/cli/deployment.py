@@ -114,6 +114,7 @@ class ShownDeployment:
             emit(json.dumps({"Name": stack.name, "ID": id_, "Changes": rows, **said}))
         else:
             emit("\n".join(plan_lines(rows)) or "Nothing would change.")
+        sys.stdout.flush()  # in a log, the plan comes before the remarks on it
         for note in plan.notes:
             progress(note)
         if plan.faults:
