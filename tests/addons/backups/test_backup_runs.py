@@ -301,6 +301,8 @@ def test_sites_share_a_repository_and_wait_for_its_lock(
 def test_an_append_only_server_with_a_login(version: str, folder: Path) -> None:
     with served("restic", folder.parent, "--append-only") as access:
         site = Site(*access)
+        # A larger repository is read in shares, and chance decides which has the spoiled pack.
+        site.files = {"photo": os.urandom(300_000)}
         assert [site.run(), site.run()] == [("complete", "")] * 2
         if version == "newest":  # the older one repeats each refused call for a minute
             assert "--keep all" in site.run(keep={"last": 1})[1]
