@@ -76,8 +76,12 @@ def remove_lost_and_found(path: Path) -> None:
 
 
 def removed_directories(paths: Collection[str]) -> set[str]:
-    """Return those of data_directories() that are gone, and not just on a missing disk. Blocks."""
-    return {path for path in paths if not os.path.lexists(path) and not missing_disk([path])}
+    """Return those of data_directories() that are gone, and not just on a missing disk. Blocks.
+
+    One that a file server was mounted over since is not looked at: the server may never answer.
+    """
+    local = data_directories(paths)
+    return {path for path in local if not os.path.lexists(path) and not missing_disk([path])}
 
 
 def has_files(path: str | os.PathLike[str]) -> bool:
