@@ -143,7 +143,7 @@ class ShownDeployment:
         submission = replace(self._submission, built=built, logins=logins)
         submitted, name = Submitted(self._app.client, submission), self._stack.name
         try:
-            with closing(_Progress(quiet=self._quiet)) as shown:
+            with closing(_Progress(quiet=self._quiet, detach=submission.detach)) as shown:
                 found = submitted.run(shown.show)
         except KeyboardInterrupt:
             if submitted.progress["Applied"] and is_last and not submission.atomic:
@@ -199,9 +199,9 @@ class ShownDeployment:
 class _Progress:
     """Shows the events of a deployment: each service under its name."""
 
-    def __init__(self, *, quiet: bool) -> None:
+    def __init__(self, *, quiet: bool, detach: bool) -> None:
         self._screens = ExitStack()
-        self._quiet = quiet
+        self._quiet, self._detach = quiet, detach
         self._service = ""
         self._screen = Screen(quiet=True)
         self.has_failure = False
@@ -221,7 +221,8 @@ class _Progress:
         if change := event.get("Change"):
             emit(f"{DONE[change['Verb']]} {change['Kind']} {change['Name']}")
             sys.stdout.flush()
-        if "Lines" in event:
+        # The leader judges a detached deployment too, and its last answer can show that already.
+        if "Lines" in event and not self._detach:
             if not self._service:
                 self._service = event["Service"]
                 print(f"Service {self._service}:", flush=True)
