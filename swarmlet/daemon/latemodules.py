@@ -35,6 +35,7 @@ NOT_OURS = (
     "swarmlet.runtime.audit",
     "swarmlet.runtime.oci",
     "swarmlet.setup",
+    "swarmlet.sitefile.loading",
     "swarmlet.stack",
     "swarmlet.upgrade.__main__",
     "swarmlet.upgrade.trial",
