@@ -180,8 +180,9 @@ async def test_wrong_values_are_refused_when_they_are_given() -> None:
                     wrong.append((target, word, answer.status, message[:200]))
         assert not wrong, "\n".join(map(str, wrong))
         create = ("swarmlet", "service", "create", "-d", "busybox")
-        for flag, value in (("--log-opt", "no=1"), ("--health-cmd", "tcp://:0")):
+        flags = ("--log-opt", "no=1", "no"), ("--health-cmd", "tcp://:0", "needs a port")
+        for flag, value, word in flags:
             done = await s.first.run(*create[:-1], flag, value, create[-1], check=False)
             assert done.code == 1, done
-            assert value.partition("=")[0] in done.stderr, done
+            assert word in done.stderr, done
         assert (await s.first.api("GET", "/services")).body.strip() == b"[]"

@@ -54,7 +54,8 @@ def test_states_of_another_release_are_read(tmp_path: Path, release: str, number
     state = read_state(str(tmp_path))
     assert state is not None
     write_state(str(tmp_path), state)
-    assert json.loads((tmp_path / "state.json").read_text()) == left
+    added = {"exit": left["exit"] | {"unseen": False}} if "exit" in left else {}
+    assert json.loads((tmp_path / "state.json").read_text()) == left | added
 
 
 def test_a_state_with_more_words_than_a_request_may_have_is_read(tmp_path: Path) -> None:
