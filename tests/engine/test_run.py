@@ -439,7 +439,7 @@ async def test_what_cannot_be_is_refused_by_name() -> None:
             (["--log-driver", "nosuch"], 'logging plugin nosuch: plugin "nosuch" not found'),
             (["--log-opt", "max-size=0"], "max-size: '0' is too little"),
             (["--log-opt", "max-file=abc"], "max-file: 'abc' is not a number"),
-            (["--log-opt", "mode=x"], "mode: 'x' is not blocking or non-blocking"),
+            (["--log-opt", "mode=x"], "mode: is not blocking or non-blocking"),
             (["--tmpfs", "/t:size=bogus"], "'bogus' is not a size"),
             (["--tmpfs", "/t:huge=always"], "there are size, mode, uid, gid, nr_inodes, nr_blocks"),
             (["--name", "a"], "Invalid container name"),
