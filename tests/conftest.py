@@ -64,8 +64,8 @@ LONG = (
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="write what the golden scripts gave")
-    parser.addoption("--in-turns", action="store_true", help="skip tests whose turn it is not")
-    parser.addoption("--out-of-turn", action="store_true", help="run only those")
+    parser.addoption("--in-turn", type=int, help="skip the tests that this turn leaves out")
+    parser.addoption("--out-of-turn", type=int, help="run only those")
     parser.addoption("--part", choices=("overlay", "others"), help="tests/overlay, or all but it")
 
 
@@ -126,11 +126,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if part := config.getoption("--part"):
         overlay = config.rootpath / "tests" / "overlay"
         items[:] = [one for one in items if one.path.is_relative_to(overlay) == (part == "overlay")]
-    if config.getoption("--in-turns"):
-        for item in out_of_turn(items, run_seed()):
+    if (turn := config.getoption("--in-turn")) is not None:
+        for item in out_of_turn(items, turn):
             item.add_marker(pytest.mark.skip(reason="not its turn: .ci/run --rest has these"))
-    elif config.getoption("--out-of-turn"):
-        items[:] = out_of_turn(items, run_seed())
+    elif (turn := config.getoption("--out-of-turn")) is not None:
+        items[:] = out_of_turn(items, turn)
     places = {name: place for place, name in enumerate(LONG)}
     items.sort(key=lambda item: places.get(getattr(item, "originalname", ""), len(LONG)))
     if os.geteuid() == 0:

@@ -1,10 +1,12 @@
 """Which end-to-end tests a run of CI includes, since all of them would take too long on two cores.
 
-The seed decides, so each change of the code meets other tests, and a second run meets the same.
+The turn is a number that CI takes from the day of the last commit. So the tests change from day to
+day, and the commit that fixes a failure meets the test that failed.
 """
 
 from __future__ import annotations
 
+import zlib
 from collections import Counter
 from collections.abc import Iterable
 
@@ -26,21 +28,21 @@ EVERY_RUN = (
 )
 
 
-def seeds_a_turn(item: pytest.Item) -> int:
-    """*item* runs with one seed of so many."""
+def period(item: pytest.Item) -> int:
+    """*item* runs in one turn of so many."""
     if item.get_closest_marker("costly"):
         return 6
     takes_turns = item.nodeid.startswith(DIRECTORIES) and item.path.name not in EVERY_RUN
     return 3 if takes_turns and item.get_closest_marker("level5") else 1
 
 
-def out_of_turn(items: Iterable[pytest.Item], seed: int) -> list[pytest.Item]:
-    """Those that do not run with *seed*. Neighbours in a file take turns."""
-    places: Counter[int] = Counter()
+def out_of_turn(items: Iterable[pytest.Item], turn: int) -> list[pytest.Item]:
+    """Those that do not run in *turn*. The tests of each file take turns among themselves."""
+    places: Counter[tuple[str, int]] = Counter()
     left = []
     for item in items:
-        seeds = seeds_a_turn(item)
-        if (places[seeds] + seed) % seeds:
+        file, turns = item.nodeid.partition("::")[0], period(item)
+        if (zlib.crc32(file.encode()) + places[file, turns] + turn) % turns:
             left.append(item)
-        places[seeds] += 1
+        places[file, turns] += 1
     return left
