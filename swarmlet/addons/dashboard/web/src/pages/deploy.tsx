@@ -1,7 +1,7 @@
 /** Edits a Compose file, shows its plan, and submits it. The stack's page follows the deployment. */
 
 import { FileUp, FolderUp, ListChecks, Lock, Paperclip, Rocket, X } from "lucide-preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useLocation } from "preact-iso/router";
 import { type ApiError, call, may, path } from "../api/client.ts";
 import { type Report, storeDraft, storedDraft, submit } from "../api/deploying.ts";
@@ -102,7 +102,8 @@ function Loader({ stack, revision }: { stack: string; revision: string }) {
 function Form({ stack, start }: { stack: string; start: Start }) {
   const { route } = useLocation();
   const [draft, setDraft] = useState(() => storedDraft(stack) ?? start.draft);
-  useEffect(() => storeDraft(stack, draft === start.draft ? undefined : draft), [draft]);
+  // An ordinary effect waits for the next paint, and a reload before that would lose the last input.
+  useLayoutEffect(() => storeDraft(stack, draft === start.draft ? undefined : draft), [draft]);
   const [report, setReport] = useState<(Report & { of: Draft }) | undefined>(undefined);
   const outcome = useRef<HTMLDivElement>(null);
   const isFollowed = useStacks().data?.some((one) => one.Name === draft.Name && one.Follow);
