@@ -6,11 +6,13 @@ import errno
 import os
 import select
 import socket
+import ssl
 from collections.abc import Callable, Sequence
 from functools import partial
 from time import monotonic
 from typing import Protocol
 
+from swarmlet.addons.proxy import tasktls
 from swarmlet.addons.proxy.exchange import IDLE_SECONDS, Client
 from swarmlet.addons.proxy.http1 import TaskConnection
 from swarmlet.addons.proxy.loop import Loop
@@ -26,6 +28,8 @@ LATE_SECONDS = 0.05
 RESERVED_MAX = 4
 #: Seconds to connect. One lost SYN is repeated within them.
 CONNECT_SECONDS = 2.5
+#: Seconds for a TLS handshake with a task, which takes a busy JVM on a small board a while.
+HANDSHAKE_SECONDS = 10.0
 #: Seconds for which a task that was not reached is the last choice.
 SHUN_SECONDS = 2.0
 #: With TCP's keepalive: seconds of silence, seconds between probes, and probes.
@@ -57,12 +61,20 @@ def tune(sock: socket.socket) -> None:
 
 
 class Connecting:
-    """Calls *done* once, with the socket or with why there is none, unless it is closed before."""
+    """Calls *done* once, with the socket or with why there is none, unless it is closed before.
+
+    With *tls*, a server name and a protocol for ALPN, the socket has finished its handshake.
+    """
 
     def __init__(
-        self, loop: Loop, address: str, port: int, done: Callable[[socket.socket | str], None]
+        self,
+        loop: Loop,
+        address: str,
+        port: int,
+        done: Callable[[socket.socket | str], None],
+        tls: tuple[str, str] | None = None,
     ) -> None:
-        self._loop, self._port, self._done = loop, port, done
+        self._loop, self._port, self._done, self._tls = loop, port, done, tls
         self._deadline = monotonic() + CONNECT_SECONDS
         self._socket: socket.socket | None = None
         self._is_open = True
@@ -79,8 +91,31 @@ class Connecting:
             loop.call_later(0, partial(self._end, code))
 
     def on_event(self, mask: int) -> None:
-        if self._socket is not None:
-            self._end(self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+        if self._socket is None:
+            return
+        code = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if code or self._tls is None:
+            self._end(code)
+        else:
+            self._shake_hands(self._socket, self._tls)
+
+    def _shake_hands(self, sock: socket.socket, tls: tuple[str, str]) -> None:
+        self._loop.unwatch(sock.fileno())
+        try:
+            if not isinstance(sock, ssl.SSLSocket):
+                self._socket = sock = tasktls.wrap(sock, *tls)
+                self._deadline = monotonic() + HANDSHAKE_SECONDS
+            sock.do_handshake()
+        except ssl.SSLWantReadError:
+            self._loop.watch(sock.fileno(), self)
+        except ssl.SSLWantWriteError:
+            self._loop.watch(sock.fileno(), self, select.EPOLLOUT)
+        except (OSError, ValueError) as exc:
+            self.close()
+            reason = str(getattr(exc, "reason", None) or exc).lower().replace("_", " ")
+            self._done(f"the TLS handshake with port {self._port} of the task failed: {reason}")
+        else:
+            self._end(0)
 
     def check(self, now: float) -> None:
         if now > self._deadline:
@@ -117,8 +152,12 @@ class User(Protocol):
 class Backend:
     """The feed (feed.py) keeps its flags up to date."""
 
-    def __init__(self, loop: Loop, task: str, address: str, port: int) -> None:
+    def __init__(
+        self, loop: Loop, task: str, address: str, port: int, tls_name: str | None = None
+    ) -> None:
         self.loop, self.task, self.address, self.port = loop, task, address, port
+        #: None without TLS, or else the name that is sent in the handshake, which may be empty.
+        self.tls_name = tls_name
         self.is_ready = False
         self.is_suspect = False  # gossip has doubts about its node
         self.is_lost = False  # its node does not answer
@@ -162,7 +201,9 @@ class Backend:
         self._multiplexed = [one for one in self._multiplexed if not one.link.is_closed]
         return next((one for one in self._multiplexed if one.has_room), None)
 
-    def connect(self, done: Callable[[socket.socket | str], None]) -> Connecting:
+    def connect(
+        self, done: Callable[[socket.socket | str], None], *, is_multiplexed: bool = False
+    ) -> Connecting:
         def note(result: socket.socket | str) -> None:
             if isinstance(result, str):
                 self.failure, self.shunned_until = result, monotonic() + SHUN_SECONDS
@@ -172,7 +213,9 @@ class Backend:
 
         if self.failure:  # one request finds out whether it is back, and not all at once
             self.shunned_until = monotonic() + CONNECT_SECONDS
-        return Connecting(self.loop, self.address, self.port, note)
+        protocol = "h2" if is_multiplexed else "http/1.1"
+        tls = None if self.tls_name is None else (self.tls_name, protocol)
+        return Connecting(self.loop, self.address, self.port, note, tls)
 
     def adopt(self, sock: socket.socket) -> TaskConnection:
         connection = TaskConnection(self.loop, sock, self)

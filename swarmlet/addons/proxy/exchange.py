@@ -74,6 +74,7 @@ class Exchange(ABC):
         "authority",
         "began",
         "body",
+        "body_seconds",
         "client",
         "counts",
         "fields",
@@ -104,6 +105,8 @@ class Exchange(ABC):
         self.status = self.sent_bytes = self.repeats = 0
         #: Until when it may wait for a task, once it has begun to.
         self.waits_until = math.inf
+        #: How long the client may pause within the body.
+        self.body_seconds = BODY_SECONDS
         self.on_over: Callable[[Exchange], None] | None = None
         self.began = monotonic()
         #: Where it is counted when it is over.

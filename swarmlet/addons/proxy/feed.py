@@ -101,16 +101,16 @@ class Feed:
         self.failure = "the daemon has not named the routes yet"
         #: By service, and under "" for the requests without a route.
         self.counts: defaultdict[str, RequestCounts] = defaultdict(RequestCounts)
-        self._backends: dict[tuple[str, int], Backend] = {}
+        self._backends: dict[tuple[str, int, str | None], Backend] = {}
         self._draining: list[tuple[int, float, list[Backend]]] = []  # by version, until when
         self._taken = 0
         self._error: str | None = None  # until it listens, or fails to
         self._news = Notifier()
 
-    def backend(self, task: Task, port: int) -> Backend:
-        if (backend := self._backends.get((task.id, port))) is None:
-            backend = self._backends[task.id, port] = Backend(
-                self._loop, task.id, task.address, port
+    def backend(self, task: Task, port: int, tls_name: str | None = None) -> Backend:
+        if (backend := self._backends.get(key := (task.id, port, tls_name))) is None:
+            backend = self._backends[key] = Backend(
+                self._loop, task.id, task.address, port, tls_name
             )
             self._update(backend)
         return backend

@@ -118,7 +118,7 @@ class _Request(Exchange):
             if self.expects and not self.has_begun:
                 self.expects = False
                 link.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-            link.deadline = monotonic() + limits.BODY_SECONDS
+            link.deadline = monotonic() + self.body_seconds
             link.resume()
 
     def switch(self, fields: Fields) -> tuple[Link, bytes]:
@@ -244,7 +244,7 @@ class ClientConnection(Receiver):
         if (current := self._current) is not None:
             if self._pieces:
                 data, self._pieces = b"".join(self._pieces), []
-                self.link.deadline = monotonic() + limits.BODY_SECONDS
+                self.link.deadline = monotonic() + current.body_seconds
                 current.received(data)
             if self._is_whole:
                 self._is_whole = False

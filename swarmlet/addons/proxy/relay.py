@@ -54,6 +54,7 @@ class Relay(ABC):
     """One try of a request. After start(), exactly one of again() and ended() is called."""
 
     __slots__ = (
+        "_body_bytes",
         "_call",
         "_connecting",
         "_fields",
@@ -65,6 +66,9 @@ class Relay(ABC):
         "backend",
         "exchange",
     )
+    #: A subclass may set these for a request: its own ANSWER_SECONDS, and its largest body.
+    answer_seconds: float = 0.0
+    body_max: float = math.inf
 
     def __init__(self, exchange: Exchange, backend: Backend) -> None:
         self.exchange, self.backend = exchange, backend
@@ -84,7 +88,10 @@ class Relay(ABC):
 
     @abstractmethod
     def refuse(self, status: int, reason: str) -> None:
-        """Tell the client that the task has failed, with 502, or took too long, with 504."""
+        """Tell the client that the task has failed, with 502, or took too long, with 504.
+
+        With 413, the body has grown beyond *body_max*.
+        """
 
     def answering(self, fields: Fields) -> None:  # noqa: B027 (it is optional)
         """The answer begins, and its header fields may be changed."""
@@ -106,12 +113,16 @@ class Relay(ABC):
                 self._send_on(kept)
                 return
         self.exchange.wait_with(self)
-        self._connecting = backend.connect(self._connected)
+        self._connecting = backend.connect(self._connected, is_multiplexed=is_multiplexed)
 
     def _connected(self, result: socket.socket | str) -> None:
         self._connecting = None
         if isinstance(result, str):
             self._try_again()
+            return
+        if len(self.exchange.body) > self.body_max:  # it has arrived in the meantime
+            result.close()
+            self.fail(413, "the body is too large")
             return
         if not self._is_multiplexed:
             self._send_on(self.backend.adopt(result))
@@ -141,20 +152,20 @@ class Relay(ABC):
         return next((value for name, value in self._fields if name == b"X-Real-IP"), b"")
 
     def _body(self) -> bytes:
-        self._is_whole = self.exchange.is_received
+        self._is_whole, self._body_bytes = self.exchange.is_received, len(self.exchange.body)
         return self.exchange.read_by(self)
 
     def _started(self, call: Call) -> None:
         self._call = call
         if self._is_whole:
-            self.answer_by = monotonic() + ANSWER_SECONDS
+            self.answer_by = monotonic() + (self.answer_seconds or ANSWER_SECONDS)
         elif call.is_full:
             self._wait_for_task()
 
     def _wait_for_task(self) -> None:
         self.exchange.pause()
         if not self.exchange.has_begun:
-            self.answer_by = monotonic() + ANSWER_SECONDS
+            self.answer_by = monotonic() + (self.answer_seconds or ANSWER_SECONDS)
 
     def _stop(self) -> None:
         self._is_done = True
@@ -182,7 +193,7 @@ class Relay(ABC):
 
     def check(self, now: float) -> None:
         if now > self.answer_by:
-            self.fail(504, f"it took more than {ANSWER_SECONDS:g} s")
+            self.fail(504, f"it took more than {self.answer_seconds or ANSWER_SECONDS:g} s")
 
     def on_node_lost(self) -> None:
         """An answer that has begun may still go on if the node returns."""
@@ -197,6 +208,10 @@ class Relay(ABC):
 
     def on_body(self, data: bytes) -> None:
         assert self._call is not None
+        self._body_bytes += len(data)
+        if self._body_bytes > self.body_max:
+            self.fail(413, "the body is too large")
+            return
         self._call.send(data)
         if self._call.is_full:
             self._wait_for_task()
@@ -205,7 +220,7 @@ class Relay(ABC):
         assert self._call is not None
         self._call.end()
         if not self.exchange.has_begun:
-            self.answer_by = monotonic() + ANSWER_SECONDS
+            self.answer_by = monotonic() + (self.answer_seconds or ANSWER_SECONDS)
 
     def on_client_drained(self) -> None:
         if self._call is not None:
