@@ -75,6 +75,8 @@ class Table(enum.StrEnum):
     VOLUME_OPERATION = "volume_operation"
     SITE_SETTINGS = "site_settings"
     SITE_HISTORY = "site_history"
+    ENROLLMENT_FILE = "enrollment_file"
+    FLEET_MACHINE = "fleet_machine"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -102,6 +104,8 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.VOLUME_OPERATION: 26,
     Table.SITE_SETTINGS: 26,
     Table.SITE_HISTORY: 26,
+    Table.ENROLLMENT_FILE: 26,
+    Table.FLEET_MACHINE: 26,
 }
 
 
@@ -1046,6 +1050,51 @@ class FleetToken:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Approval:
+    """What an admin of the hub has decided that a blank machine becomes."""
+
+    action: str = ""  # join, new-site or restore
+    site: str = ""
+    role: str = ""  # of a machine that joins: worker, manager or witness
+    replaces: str = ""  # the name of a node, which then decides the role
+    name: str = ""  # of the node; "": its host's
+    labels: Mapping[str, str] = frozendict()  # of a new site, or of a node that joins
+    variables: Mapping[str, str] = field(default=frozendict(), repr=False)  # of a new site
+    by: str = ""  # the admin, whom the site's history names
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EnrollmentFile:
+    """A file from `fleet provision`, with which blank machines may wait at this hub."""
+
+    table: ClassVar[Table] = Table.ENROLLMENT_FILE
+
+    id: str  # a hash of its secret
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    expires_at: float = 0.0  # 0: never
+    approval: Approval | None = None  # for the first machine that shows it, which uses it up
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FleetMachine:
+    """A machine that has been approved at this hub. Those that wait are not stored."""
+
+    table: ClassVar[Table] = Table.FLEET_MACHINE
+
+    id: str  # a hash of its key
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    code: str = ""
+    facts: str = ""  # JSON: what it said of itself when it was approved
+    approval: Approval = field(default_factory=Approval)
+    certificate: str = ""  # PEM, of the site that it has created
+    done_at: float = 0.0  # from then on it gets nothing
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class FleetRevision:
     """A Compose project that the hub gives to sites (manager/rollouts.py), or a release of
     swarmlet (manager/siteupgrades.py)."""
@@ -1352,4 +1401,6 @@ Object: TypeAlias = (
     | VolumeOperation
     | SiteSettings
     | SiteHistory
+    | EnrollmentFile
+    | FleetMachine
 )
