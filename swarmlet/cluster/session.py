@@ -293,6 +293,8 @@ class HostView:
     is_log_short: bool = False  # the disk of its Raft log has no room for the reserve
     is_disk_low: bool = False  # that of its state directory will soon be full
     is_memory_low: bool = False
+    boot_id: str = ""
+    needs_reboot: bool = False  # its operating system says so, after an update
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -39,7 +39,7 @@ STAMPS: Final = frozenset(
     {"at", "since", "made_at", "created_at", "updated_at", "started_at", "completed_at"}
     | {"state_since", "spec_version_at", "gossip_step_at", "not_before", "image_at", "due_at"}
     | {"complete_at", "stale_since", "saved", "read_at", "verified_at"}
-    | {"began_at", "ended_at", "left_at"}
+    | {"began_at", "ended_at", "left_at", "done_at"}
 )
 
 

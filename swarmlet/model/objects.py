@@ -77,6 +77,8 @@ class Table(enum.StrEnum):
     SITE_HISTORY = "site_history"
     ENROLLMENT_FILE = "enrollment_file"
     FLEET_MACHINE = "fleet_machine"
+    REBOOT = "reboot"
+    REBALANCE = "rebalance"
 
 
 #: The tables that the previous release lacks, with the SCHEMA that brought them. An older manager
@@ -106,6 +108,8 @@ SINCE: Final[Mapping[Table, int]] = {
     Table.SITE_HISTORY: 26,
     Table.ENROLLMENT_FILE: 26,
     Table.FLEET_MACHINE: 26,
+    Table.REBOOT: 26,
+    Table.REBALANCE: 26,
 }
 
 
@@ -976,6 +980,60 @@ class SiteSettings:
     original: str = field(default="", repr=False)
     changed: tuple[str, ...] = ()  # the sections that the order has changed
     warnings: tuple[str, ...] = ()
+    reboot: bool = False  # within the window, the nodes whose operating systems ask for it
+    rebalance: bool = False  # within the window, the services that are spread unevenly
+
+
+class RebootStep(enum.StrEnum):
+    WAITING = "waiting"  # until the swarm can spare a node
+    DRAINING = "draining"
+    REBOOTING = "rebooting"
+    REBALANCING = "rebalancing"
+    COMPLETE = "complete"
+    CANCELLED = "cancelled"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reboot:
+    """The latest rolling reboot (manager/reboots.py). There is at most one."""
+
+    table: ClassVar[Table] = Table.REBOOT
+
+    id: str = "reboot"
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0  # when its step began
+    step: RebootStep = RebootStep.WAITING
+    halted: str = ""  # why it stays at that step
+    pending: tuple[NodeId, ...] = ()
+    done: tuple[NodeId, ...] = ()
+    node: NodeId = NodeId("")  # the pending one that is drained or reboots
+    boot_id: str = ""  # of that node, from before
+    known: tuple[str, ...] = ()  # what was not well at the start, and is not waited for
+    timeout: float = 900.0  # for each step
+    is_forced: bool = False
+    origin: str = "user"  # or "window", or "hub"
+    order: str = ""  # the hub's last order, which later reboots keep
+    epoch: int = 0  # of the cluster: a swarm that is restored or recovered does not go on with it
+
+    @property
+    def is_active(self) -> bool:
+        return not self.halted and self.step not in (RebootStep.COMPLETE, RebootStep.CANCELLED)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rebalance:
+    """The latest time that the tasks of a service were spread out (manager/evictions.py)."""
+
+    table: ClassVar[Table] = Table.REBALANCE
+
+    id: ServiceId
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    is_active: bool = True
+    moved: int = 0
+    error: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -1403,4 +1461,6 @@ Object: TypeAlias = (
     | SiteHistory
     | EnrollmentFile
     | FleetMachine
+    | Reboot
+    | Rebalance
 )
