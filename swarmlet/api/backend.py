@@ -363,6 +363,7 @@ class JoinRequest:
     data_path: str = ""
     availability: Availability = Availability.ACTIVE
     witness: bool = False
+    replace: str = ""  # a node that is down, whose place this one takes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -626,7 +627,8 @@ class LocalNode(Protocol):
 
     async def init(self, request: InitRequest) -> NodeId: ...
 
-    async def join(self, request: JoinRequest) -> NodeId: ...
+    async def join(self, request: JoinRequest) -> tuple[str, ...]:
+        """Return warnings for the user."""
 
     async def leave(self, *, force: bool) -> None: ...
 

@@ -24,7 +24,7 @@ from swarmlet.cli.app import App, Failure, Misuse, complain, emit, progress
 from swarmlet.cli.common import prompt, read_line
 from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.node import update_node
-from swarmlet.cli.swarm import manager_addresses
+from swarmlet.cli.swarm import REPLACE, manager_addresses
 from swarmlet.client.sync import ClientError, Refused
 from swarmlet.client.waiting import looks
 from swarmlet.docker.parsing import parse_pair
@@ -174,8 +174,8 @@ def _sources(packages: tuple[str, ...], scratch: Path) -> dict[str, Source]:
 class Adder:
     """Brings machines into the swarm of *app*, each in a thread of its own."""
 
-    def __init__(self, app: App, role: str, labels: dict[str, str]) -> None:
-        self._app, self._labels = app, labels
+    def __init__(self, app: App, role: str, labels: dict[str, str], replaced: str) -> None:
+        self._app, self._labels, self._replaced = app, labels, replaced
         self._is_witness = role == "witness"
         self._role = "worker" if role == "worker" else "manager"
         self._one_at_a_time = threading.Lock()  # for the client, and for changes of Raft's members
@@ -187,6 +187,11 @@ class Adder:
         if state not in ("", "inactive"):
             with self._one_at_a_time:
                 return self._complete(node)
+        if self._replaced:  # refused before anything is installed
+            old = self._app.client.get(f"/swarmlet/nodes/{self._replaced}/replacement")
+            self._role = old["Role"]
+            for warning in old["Warnings"]:
+                complain(f"swarmlet: {warning}")
         architecture = ARCHITECTURES.get(facts["machine"], facts["machine"])
         if (source := sources.get(architecture)) is None:
             raise Failure(
@@ -219,6 +224,7 @@ class Adder:
         order = {"Role": self._role, "TTL": TOKEN_SECONDS * 10**9, "Labels": self._labels}
         token = self._app.client.post("/swarmlet/tokens", order)["Token"]
         flags = ["--witness"] if self._is_witness else []
+        flags += [f"--replace={self._replaced}"] if self._replaced else []
         words = [SWARMLET, "join", "--token", "-", *flags, *manager_addresses(self._app)]
         ssh.run(shlex.join(words), f"{token}\n".encode())
 
@@ -230,6 +236,9 @@ class Adder:
             if exc.status != 404:
                 raise
             raise Failure("it is in another swarm; run `swarmlet leave` there first") from None
+        name = document["Description"]["Hostname"]
+        if self._replaced and self._app.client.get(f"/nodes/{self._replaced}")["ID"] != node:
+            raise Failure(f"it is the node {name} of this swarm; run `swarmlet leave` there first")
         if self._labels:
             update_node(self._app, document, {}, tuple(self._labels.items()))
         role, asked = _role_of(document), "witness" if self._is_witness else self._role
@@ -251,6 +260,7 @@ def _role_of(node: Any) -> str:
 @command()
 @option("--manager", is_flag=True, help="Join them as managers.")
 @option("--witness", is_flag=True, help="Join them as managers that only vote.")
+@REPLACE
 @option(
     "--label",
     "labels",
@@ -272,6 +282,7 @@ def add(
     targets: tuple[str, ...],
     manager: bool,
     witness: bool,
+    replace: str | None,
     labels: tuple[tuple[str, str], ...],
     packages: tuple[str, ...],
 ) -> int:
@@ -281,17 +292,20 @@ def add(
     a failure, run it again.
 
     swarmlet node add root@10.0.0.6 root@10.0.0.7
+    swarmlet node add --replace till2 root@10.0.0.9
     swarmlet node add --witness pi@10.0.0.8 --package swarmlet_1.0.0_arm64.deb
     """
     if not all(targets):
         raise Misuse("an address is empty")
+    if replace is not None and (not replace or manager or witness or len(targets) > 1):
+        raise Misuse("--replace takes a node's name and one machine, which gets that node's role")
     if not packages:  # this machine may have another version than that swarm
         app.require_local("`node add` without --package", "give the package that the swarm runs")
     if shutil.which("ssh") is None:
         raise Failure("the program ssh is missing: apt-get install openssh-client")
     app.client.get("/swarmlet/tokens")  # which only a manager of a swarm answers
     role = "witness" if witness else "manager" if manager else "worker"
-    adder, passwords = Adder(app, role, dict(labels)), list[str]()
+    adder, passwords = Adder(app, role, dict(labels), replace or ""), list[str]()
     with tempfile.TemporaryDirectory(prefix="swarmlet-") as name, ExitStack() as stack:
         sources = _sources(packages, Path(name))
         machines = [

@@ -184,6 +184,13 @@ def manager_addresses(app: App) -> list[str]:
     return addresses
 
 
+REPLACE = option(
+    "--replace",
+    metavar="NODE",
+    help="Take the name, role and labels of this node, which must be down, and remove it.",
+)
+
+
 @command()
 @option(
     "--token",
@@ -199,6 +206,7 @@ def manager_addresses(app: App) -> list[str]:
     help="Join as a manager that only votes: it runs no tasks, keeps no images and does not stay "
     "the leader. Needs a manager token.",
 )
+@REPLACE
 @_data_path
 @argument("addresses", metavar="MANAGER[:PORT]...", nargs=-1)
 @pass_app
@@ -228,6 +236,10 @@ def join(app: App, addresses: tuple[str, ...], **options: Any) -> None:
         "Availability": options["availability"] or ("drain" if witness else "active"),
         "Witness": witness,
     }
+    if (replaced := options["replace"]) is not None:
+        if not replaced:
+            raise Misuse("--replace: the name of the node is empty")
+        body["Replace"] = replaced
     with Meter("Joining") as meter:
         meter.say(f"waiting for {' or '.join(addresses)} to let this node in")
         app.client.post("/swarm/join", body)
@@ -237,7 +249,9 @@ def join(app: App, addresses: tuple[str, ...], **options: Any) -> None:
     if role == "manager":
         with suppress(ClientError):  # the node has joined, even if no leader answers just now
             nodes = app.client.get("/nodes")
-    emit(f"This node joined a swarm as a {'witness' if witness else role}.")
+    witness = witness or any(one.get("Witness") for one in nodes if one["ID"] == swarm["NodeID"])
+    place = f", in place of {replaced}" if replaced else ""
+    emit(f"This node joined a swarm as a {'witness' if witness else role}{place}.")
     _tell_encryption(app)
     if role == "manager":
         warn_of_quorum(nodes, roles_changed=True)

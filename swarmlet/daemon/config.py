@@ -170,6 +170,7 @@ class Membership:
     data_address: str = ""  # as in NodeFacts
     card: str = ""
     data_card: str = ""  # the host's own address, where a router forwards *data_address* to it
+    name: str = ""  # of the node that it has replaced; it counts in place of the host's own
 
     def underlay(self, address: str) -> str:
         """The address that networks are told for the node at *address*."""
@@ -226,6 +227,8 @@ class Membership:
 
     def store(self, state_dir: Path) -> None:
         document = {"swarmlet-node": FORMAT, **asdict(self)}
+        if not self.name:
+            del document["name"]  # 1.0.0 refuses a file with fields that it does not know
         write_atomically(self.path(state_dir), json.dumps(document, indent=1).encode())
 
     @classmethod

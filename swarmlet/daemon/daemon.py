@@ -468,7 +468,7 @@ class Daemon:
     async def init(self, request: InitRequest) -> NodeId:
         return await (await self._belong()).init(request)
 
-    async def join(self, request: JoinRequest) -> NodeId:
+    async def join(self, request: JoinRequest) -> tuple[str, ...]:
         return await (await self._belong()).join(request)
 
     async def leave(self, *, force: bool) -> None:

@@ -38,7 +38,8 @@ from swarmlet.identity.certificates import digest_of
 from swarmlet.manager import witnesses
 from swarmlet.manager.assignments import managers_of
 from swarmlet.manager.errors import ControlError
-from swarmlet.manager.leadership import Leadership
+from swarmlet.manager.gossipkeys import revoked
+from swarmlet.manager.leadership import Leadership, new_gossip_key
 from swarmlet.manager.levels import refuse_as_manager
 from swarmlet.manager.rootrotation import authority_of, trust_of
 from swarmlet.manager.subnets import refuse_on_ingress, refuse_other_family
@@ -54,6 +55,8 @@ from swarmlet.transport import (
 )
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.numerals import is_number
+lazy from swarmlet.api.cluster.lookup import find_node
+lazy from swarmlet.manager import replacement
 
 logger = logging.getLogger(__name__)
 
@@ -92,6 +95,7 @@ class ManagerEnrolment:
         leadership = self._leadership()
         if leadership is None:
             return await self._hand_on(request)
+        replaced = request.facts.facts.get("replace", "")
         for _ in range(ATTEMPTS_MAX):
             async with leadership.writing:
                 state = leadership.store.state
@@ -100,7 +104,7 @@ class ManagerEnrolment:
                 existing = state.nodes.get(node_id)
                 if existing is not None and public_key in existing.public_keys:
                     # The answer to an earlier try was lost: the same node, no second use.
-                    return self._issue(leadership, cluster, existing, public_key)
+                    return self._admitted(leadership, existing, public_key, replaced)
                 grant = verify_token(
                     token,
                     roots=trust_of(cluster).digests(),
@@ -112,6 +116,12 @@ class ManagerEnrolment:
                 draft = Draft(state)
                 node = _new_node(node_id, public_key, request.facts, grant, leadership)
                 try:
+                    if replaced:
+                        old = find_node(state, replaced)
+                        replacement.check_replaceable(state, old)
+                        node = replacement.successor_of(old, node)
+                        draft.delete(old)
+                        draft.put(revoked(cluster, leadership.now(), new_gossip_key))
                     refuse_on_ingress(state, node.facts.address)
                     refuse_other_family(state, node.facts.address)
                     if node.spec.role is Role.MANAGER:
@@ -126,8 +136,17 @@ class ManagerEnrolment:
                     row = state.join_tokens[token.id]
                     draft.put(dataclasses.replace(row, uses_left=row.uses_left - 1))
                 if await _commit(leadership, draft):
-                    return self._issue(leadership, cluster, node, public_key)
+                    if replaced:
+                        logger.info("node replaced old=%s new=%s", old.id, node.id)
+                    return self._admitted(leadership, node, public_key, replaced)
         raise EnrolmentUnavailable("too many nodes join at once: try again")
+
+    def _admitted(self, leadership: Leadership, node: Node, key: bytes, replaced: str) -> Issued:
+        issued = self._issue(leadership, self._cluster(), node, key)
+        if not replaced:
+            return issued
+        warnings = replacement.data_warnings(leadership.store.state, node)
+        return dataclasses.replace(issued, name=node.facts.hostname, warnings=warnings)
 
     async def renew(self, certificate: NodeCertificate, public_key: bytes) -> Issued:
         leadership = self._leading()

@@ -80,8 +80,8 @@ def open_journal(state_dir: Path, vault: Vault) -> Journal:
 
 async def join_cluster(
     request: JoinRequest, settings: Settings, vault: Vault
-) -> tuple[Membership, Credentials]:
-    """Have a manager of the cluster whose token is given sign this host's identity."""
+) -> tuple[Membership, Credentials, tuple[str, ...]]:
+    """Have a manager of the token's cluster sign this host's identity. Also return its warnings."""
     try:
         token = parse_token(request.token)
         managers = [parse_address(text) for text in request.addresses]
@@ -106,9 +106,15 @@ async def join_cluster(
             "availability": request.availability.value,
             "schema": str(usable_level(SCHEMA)),
             "witness": "true" if request.witness else "",
+            "replace": request.replace,
         },
     )
     issued = await _enrol(managers, token, key, facts)
+    if request.replace and not issued.name:
+        raise BadRequest(
+            "the leader's release does not know --replace, and has listed this host as a new node: "
+            f"remove that with `swarmlet node rm {issued.node}`, and upgrade the swarm"
+        )
     credentials = await adopt_identity(vault, issued.chain, issued.bundle)
     if credentials.role is Role.MANAGER:
         await make_log(vault, settings.state_dir, credentials.cluster)
@@ -120,10 +126,11 @@ async def join_cluster(
         settings=settings.where,
         data_address=data_address,
         data_card=data_card,
+        name=issued.name,
         **asdict(reach),
     )
     await trio.to_thread.run_sync(membership.store, settings.state_dir)
-    return membership, credentials
+    return membership, credentials, issued.warnings
 
 
 async def follow_settings(membership: Membership, settings: Settings) -> Membership:

@@ -206,7 +206,7 @@ class MembershipController:
         must_listen: bool = True,
     ) -> Node:
         node = Node(
-            settings=self._settings,
+            settings=replace(self._settings, name=membership.name or self._settings.name),
             membership=membership,
             vault=self._vault,
             credentials=credentials,
@@ -301,6 +301,7 @@ class MembershipController:
         return replace(
             of_host,
             state=LocalState.LOCKED if node.lock else state,
+            name=node.settings.host_name,
             node_id=node.id,
             cluster_id=ClusterId(node.cluster_id),
             role=Role.WORKER if node.superseded else node.role,
@@ -389,7 +390,7 @@ class MembershipController:
             raise Conflicting("only a manager of a swarm can make a backup of it")
         if node.manager.store.state.cluster.rehearsal is not None:
             raise Conflicting("this swarm is a rehearsal, whose backup would pass for the real one")
-        return await back_up(node, self._settings.host_name, phrase)
+        return await back_up(node, node.settings.host_name, phrase)
 
     async def restore(self, file: IO[bytes], phrase: str, request: RestoreRequest) -> Restored:
         """Become the manager that made the backup in *file*, which is read in a thread."""
@@ -438,14 +439,14 @@ class MembershipController:
             logger.info("cluster begun cluster=%s node=%s", node.cluster_id, node.id)
             return node.id
 
-    async def join(self, request: JoinRequest) -> NodeId:
-        """Make this host a node of the cluster whose token is given."""
+    async def join(self, request: JoinRequest) -> tuple[str, ...]:
+        """Make this host a node of the cluster whose token is given. Return warnings."""
         async with self._changing:
             self._refuse_second("join")
             try:
                 self._pending = True
                 try:
-                    membership, credentials = await join_cluster(
+                    membership, credentials, warnings = await join_cluster(
                         request, self._settings, self._vault
                     )
                 finally:
@@ -462,7 +463,7 @@ class MembershipController:
             # Whoever has joined a third manager may stop another one next.
             with trio.move_on_after(VOTE_TIMEOUT + ROLE_ROUND_TRIPS * self._round_trip()):
                 await node.manager.wait_for_voters()
-        return node.id
+        return warnings
 
     async def leave(self, *, force: bool) -> None:
         """Take this host out of its cluster: its tasks end, and nothing of it stays here.

@@ -78,6 +78,8 @@ class Issued:
     bundle: TrustBundle = field(repr=False)
     managers: tuple[str, ...] = ()  # host:port
     clock: float = 0.0  # the cluster's time: the node's floor begins here
+    name: str = ""  # of the node that this one has replaced
+    warnings: tuple[str, ...] = ()  # for the person who has asked for that
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -336,12 +336,12 @@ class FakeNode:
         self.status = status_of(H1)
         return self.status.node_id
 
-    async def join(self, request: JoinRequest) -> NodeId:
+    async def join(self, request: JoinRequest) -> tuple[str, ...]:
         if not request.token.startswith("SWL1-"):
             raise Unavailable("the token is not one of swarmlet's (SWL1-...); copy it whole")
         self.joined.append(request)
         self.status = status_of(H3)
-        return self.status.node_id
+        return ()
 
     async def leave(self, *, force: bool) -> None:
         if self.status.role is Role.MANAGER and not force:

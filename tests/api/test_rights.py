@@ -177,6 +177,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /swarmlet/ingress/ca",
         "GET /swarmlet/invitations",
         "GET /swarmlet/nodes/{id}/drain",
+        "GET /swarmlet/nodes/{id}/replacement",
         "GET /swarmlet/proxies/{name}",
         "GET /swarmlet/recovery-key",
         "GET /swarmlet/restore",

@@ -14,7 +14,7 @@ from swarmlet.api.convert.swarm import read_init, read_join
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.rights import Right
 from swarmlet.fields.reader import Fields
-from swarmlet.http.exchange import Answer, ApiError, Response, json_response
+from swarmlet.http.exchange import Answer, ApiError, Response, json_response, with_warning
 
 
 async def init_swarm(call: Call) -> Answer:
@@ -35,8 +35,8 @@ async def init_swarm(call: Call) -> Answer:
 async def join_swarm(call: Call) -> Answer:
     request = read_join(await call.request.body.json())
     _refuse_second(call.node.status, "join")
-    await call.node.join(request)
-    return Response(200)
+    warnings = await call.node.join(request)
+    return with_warning(Response(200), ". ".join(warnings)) if warnings else Response(200)
 
 
 async def leave_swarm(call: Call) -> Answer:

@@ -1,4 +1,4 @@
-"""/nodes: list, inspect, update, remove; and what a drain means for a node."""
+"""/nodes: list, inspect, update, remove; and what a drain or a replacement means for a node."""
 
 from __future__ import annotations
 
@@ -31,6 +31,7 @@ from swarmlet.http.exchange import (
 from swarmlet.manager.lookup import check_version
 from swarmlet.model import Availability, Node, NodeId, Role
 lazy from swarmlet.api.users.operators import with_availability
+lazy from swarmlet.manager import replacement
 lazy from swarmlet.manager.drainplan import plan_drain
 
 FILTERS = ("id", "label", "membership", "name", "node.label", "role")
@@ -108,6 +109,21 @@ async def inspect_drain(call: Call) -> Answer:
     )
 
 
+async def inspect_replacement(call: Call) -> Answer:
+    """What `join --replace` would take over and warn of, or its refusal."""
+    state = call.view.state
+    replacement.check_replaceable(state, old := find_node(state, call.params["id"]))
+    return json_response(
+        {
+            "Name": old.spec.name or old.facts.hostname,
+            "Role": str(old.spec.role),
+            "Labels": dict(old.spec.labels),
+            "Witness": old.witness,
+            "Warnings": replacement.data_warnings(state, old),
+        }
+    )
+
+
 def _leader(call: Call) -> NodeId:
     """This node, unless it answers because there is no leader."""
     return call.node.status.node_id if call.known is None else NO_NODE
@@ -139,6 +155,7 @@ ROUTES = (
     Route("GET", "/nodes", list_nodes, Right.READ, VIEWER),
     Route("GET", "/nodes/{id}", inspect_node, Right.READ, VIEWER),
     Route("GET", "/swarmlet/nodes/{id}/drain", inspect_drain, Right.MANAGE, VIEWER),
+    Route("GET", "/swarmlet/nodes/{id}/replacement", inspect_replacement, Right.MANAGE),
     Route("POST", "/nodes/{id}/update", Once(update_node), Right.MANAGE, OPERATOR),
     Route("DELETE", "/nodes/{id}", Once(remove_node), Right.MANAGE),
 )

@@ -72,7 +72,10 @@ def read_join(body: Any) -> JoinRequest:
         availability=fields.choice("Availability", Availability, default),
         data_path=fields.text("DataPathAddr"),
         witness=witness,
+        replace=fields.text("Replace"),
     )
+    if witness and request.replace:
+        raise SpecError("Witness", "a replacement takes the role of the old node; leave it out")
     if witness and request.availability is not Availability.DRAIN:
         raise SpecError("Availability", "a witness runs no tasks, so it can only be drain")
     if not request.addresses:
