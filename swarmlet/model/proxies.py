@@ -21,6 +21,11 @@ DASHBOARD_UID: Final = 65529
 #: It has a directory of its own, which can be mounted for that user if the run directory is closed.
 INGRESS_UID: Final = 65528
 INGRESS_SOCKET: Final = "ingress/routes.sock"
+#: The ingress and the gateway need it for HTTP/2, and report this error while they run without it.
+HTTP2_LIBRARY: Final = "libnghttp2.so.14"
+NO_HTTP2: Final = (
+    "HTTP/2 and gRPC need libnghttp2, so only HTTP/1.1 works: apt-get install libnghttp2-14"
+)
 #: Of the dashboard's --name.
 HOSTS_MAX: Final = 32
 #: The level that brought them: a node of a release before 1.0.0 runs none.
