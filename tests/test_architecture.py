@@ -27,7 +27,7 @@ MAY_IMPORT = {
     "streams": "",
     "docker": "",
     "grpc": "",
-    "model": "",
+    "model": "docker.units",
     "identity": "",
     "swim": "",
     "storage": "",

@@ -28,7 +28,7 @@ from swarmlet.sitefile.table import INGRESS, write_document
 lazy from swarmlet.addons.ingress import proxy
 lazy from swarmlet.addons.ingress.guards import read_logins
 lazy from swarmlet.addons.ingress.sni import Certificates
-lazy from swarmlet.addons.ingress.table import routes_of
+lazy from swarmlet.addons.ingress.table import route_to, routes_of
 lazy from swarmlet.addons.proxy.feed import read_table
 lazy from swarmlet.cli.output import parse_time
 lazy from swarmlet.client.sync import Refused
@@ -143,7 +143,7 @@ def ls(app: App, format_: str) -> None:
                     "Host": route.host or "*",
                     "Path": f"={route.path}" if route.is_exact else route.path,
                     "Service": service.name,
-                    "Port": str(route.port),
+                    "Port": "" if route.redirect else str(route.port),
                     "Ready": f"{ready}/{len(service.tasks)}",
                     "Certificate": found.name if found else waiting,
                     "Expires": end,
@@ -156,6 +156,11 @@ def ls(app: App, format_: str) -> None:
                     read_logins(secrets.get(route.logins))
             except ValueError as exc:
                 troubles.append(f"{service.name} is closed: the secret {route.logins} {exc}")
+            try:
+                if route.auth_service:
+                    route_to(route.auth_service, {one.name: one for one in table.services})
+            except ValueError as exc:
+                troubles.append(f"{service.name} is closed: {exc}")
     show(sorted(rows, key=lambda row: (row["Host"], row["Path"])), COLUMNS, format_)
     if state:
         troubles += troubles_of(TITLE, state["Nodes"])

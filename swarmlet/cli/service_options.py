@@ -308,7 +308,9 @@ LISTED: tuple[Listed, ...] = (
            lambda text: routes.route_key(text),
            "Serve it through the ingress, as HOST:PORT, 'HOST/PATH PORT OPTION…' or "
            "host=HOST,path=PATH,port=PORT,OPTION…. PORT is the container's. The options are "
-           "http, h2c, strip, sticky, allow=SUBNET, auth=SECRET and weight=N."),
+           "http, h2c, backend-tls, strip, sticky, allow=SUBNET, auth=SECRET, "
+           "forward-auth=SERVICE/PATH, auth-header=NAME, rate-limit=100/m, max-body=SIZE, "
+           "timeout=30s, idle-timeout=10m, redirect=HOST, header=NAME:VALUE and weight=N."),
 )
 
 #: Parts of a spec that say nothing without one field, which the daemon takes for "have none".

@@ -72,7 +72,7 @@ FILES = {"token_file": "Token", "ca_file": "CA", "ssh_key": "SSHKey", "known_hos
     "grants",
     metavar="KIND=NAME",
     multiple=True,
-    help="Let it use a secret, config, volume or network that it did not create.",
+    help="Let it use a secret, config, volume, network or service that it did not create.",
 )
 @option("--insecure", is_flag=True, help="Allow http:// and git://, which are not encrypted.")
 @option("-d", "--detach", is_flag=True, help="Do not wait for the first deployment.")

@@ -28,7 +28,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.objects import SINCE
 from swarmlet.model.proxies import INGRESS, runs_on
-from swarmlet.model.routes import LABEL, valid_routes
+from swarmlet.model.routes import LABEL, OPTIONS_OF_1_0, valid_routes
 
 #: The levels of the releases. An older leader would not follow the rules that came with one, and
 #: would drop its fields. A state of 0.1.0 (7) or 0.2.0 (24) is below them until a leader raises it.
@@ -72,12 +72,14 @@ def require(state: ClusterState, level: int, what: str) -> None:
 
 def check_service(state: ClusterState, spec: ServiceSpec) -> None:
     """Refuse a service that an older manager could not run. Raises BadRequest."""
-    if any(route.weight is not None for route in valid_routes(spec.labels.get(LABEL, ""))):
-        require(state, RELEASE_1_1, "routes with a weight")
+    words = (word for route in valid_routes(spec.labels.get(LABEL, "")) for word in route.words)
+    if new := next((one for one in words if one.partition("=")[0] not in OPTIONS_OF_1_0), ""):
+        option = "".join(new.partition("=")[:2])
+        require(state, RELEASE_1_1, f"routes with {option}")
         ingress = state.find(Table.PROXY, INGRESS)
         for node in state.nodes.values():  # an older ingress would drop all routes of the service
             if runs_on(ingress, node) and node.facts.schema < RELEASE_1_1:
-                raise BadRequest(f"the ingress on {_name(node)} does not know weight=; upgrade it")
+                raise BadRequest(f"the ingress on {_name(node)} does not know {option}; upgrade it")
 
 
 def check_tables(state: ClusterState, draft: Draft) -> None:

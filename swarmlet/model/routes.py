@@ -11,18 +11,23 @@ A path is the beginning of those that are meant, up to a slash, or with = in fro
     allow=SUBNET   refuse clients from elsewhere; it may be given several times
     auth=SECRET    ask for one of the logins in that secret, which has a USER:PASSWORD on each line
     weight=N       its service's share of the requests, among those with the same host and path
+
+docs/ingress.md explains these and the other options.
 """
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import ip_network
+from typing import NamedTuple
 from urllib.parse import quote, unquote
 
+from swarmlet.docker.units import parse_size
 from swarmlet.fields.errors import SpecError
-from swarmlet.util.numerals import is_number
+from swarmlet.util.numerals import is_number, parse_duration
 from swarmlet.util.records import dataclass
 
 LABEL = "swarmlet.routes"
@@ -38,38 +43,91 @@ CHALLENGE_PATH = "/.well-known/acme-challenge/"
 #: The label with which the ingress gets a certificate that the swarm has got; it names the issuer.
 ISSUED = "swarmlet.issued"
 
-#: The options that take no value, and the keys of a route's long form.
-SWITCHES = "http", "h2c", "strip", "sticky"
-PARTS = "host", "path", "port", "exact", *SWITCHES, "allow", "auth", "weight"
+#: The options that take no value, and those that take one, each with an example.
+SWITCHES = "http", "h2c", "strip", "sticky", "backend-tls"
+_VALUED = {
+    "allow": "192.168.1.0/24",
+    "auth": "the name of a secret",
+    "weight": "10",
+    "forward-auth": "authelia:9091/api/authz/forward-auth",
+    "auth-header": "X-User",
+    "rate-limit": "100/m",
+    "max-body": "10m",
+    "timeout": "30s",
+    "idle-timeout": "10m",
+    "redirect": "example.com, https://example.com/shop or /shop",
+    "header": "X-Frame-Options:DENY",
+}
+REPEATABLE = "allow", "auth-header", "header"
+#: The keys of a route's long form.
+PARTS = "host", "path", "port", "exact", *SWITCHES, *_VALUED
+#: An ingress of 1.0.0 knows only these, and drops all routes of a service that has another.
+OPTIONS_OF_1_0 = "http", "h2c", "strip", "sticky", "allow", "auth"
 #: The greatest weight, and that of a route without one beside routes that have one.
 WEIGHT_MAX, WEIGHT_DEFAULT = 1000, 100
 
 _ROUTE = re.compile(
     r"(?P<host>(?:\*\.)?[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|)"
     r"(?P<exact>=?)(?P<path>/\S*|)(?:\s+(?P<port>\d{1,5}))?"
-    r"(?P<options>(?:\s+(?:http|h2c|strip|sticky|allow=\S+|auth=\S+|weight=\S+))*)"
+    rf"(?P<options>(?:\s+(?:{'|'.join(SWITCHES)}|(?:{'|'.join(_VALUED)})=\S+))*)"
 )
 #: What the long form's values look like; the others are true or false.
 _VALUES = {"host": r"[^\s,/=]+", "path": r"/[^\s,]*", "port": r"[0-9]{1,5}"}
-_VALUES |= {"allow": r"[^\s,]+", "auth": r"[^\s,]+", "weight": r"[0-9]{1,4}"}
-_EXAMPLES = {"host": "shop.example.com", "path": "/api", "port": "8080"}
-_EXAMPLES |= {"allow": "192.168.1.0/24", "auth": "the name of a secret", "weight": "10"}
+_VALUES |= dict.fromkeys(_VALUED, r"[^\s,]+") | {"weight": r"[0-9]{1,4}"}
+_EXAMPLES = {"host": "shop.example.com", "path": "/api", "port": "8080", **_VALUED}
+_FIELD_NAME = r"[A-Za-z0-9][-A-Za-z0-9_.]{0,99}"
+#: The ingress writes these itself, since they decide where a message ends.
+_FRAMING = re.compile(
+    "connection|content-length|expect|host|http2-settings|keep-alive|proxy-connection|te|trailer"
+    "|transfer-encoding|upgrade",
+    re.IGNORECASE,
+)
+
+
+class Rate(NamedTuple):
+    requests: int
+    seconds: float
+
+
+class AuthService(NamedTuple):
+    name: str
+    port: int  # 0: that of its first route
+    target: str  # a path, perhaps with a query
+
+
+class Redirect(NamedTuple):
+    """What is empty stays as the request has it."""
+
+    scheme: str
+    authority: str
+    path: str
+    query: str  # with its `?`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Route:
     service: str
-    host: str = ""  # "": any; "*.example.com": one label more
+    host: str = ""  # "": any; "*.example.com": all names below example.com
     path: str = "/"
     is_exact: bool = False
     port: int = 80
+    words: tuple[str, ...] = ()  # the options, as they are written behind the port
     is_plain: bool = False  # not sent on to HTTPS
     is_h2c: bool = False
     strips: bool = False
     is_sticky: bool = False
+    has_backend_tls: bool = False
     allowed: tuple[str, ...] = ()  # subnets; without any, all clients are
     logins: str = ""  # the name of a secret
     weight: int | None = None
+    auth_service: AuthService | None = None
+    auth_fields: tuple[str, ...] = ()
+    rate: Rate | None = None
+    body_max: float = math.inf
+    answer_seconds: float = 0.0  # 0: the default
+    idle_seconds: float = 0.0  # 0: the default
+    redirect: Redirect | None = None
+    response_fields: tuple[tuple[bytes, bytes], ...] = ()  # an empty value removes the field
 
     @property
     def rank(self) -> tuple[bool, bool, bool, int]:
@@ -85,19 +143,11 @@ class Route:
 
     @property
     def is_guarded(self) -> bool:
-        return bool(self.allowed or self.logins)
+        return bool(self.allowed or self.logins or self.auth_service or self.rate)
 
     @property
     def options(self) -> list[str]:
-        """As they are written behind the port."""
-        flags = {"http": self.is_plain, "h2c": self.is_h2c}
-        flags |= {"strip": self.strips, "sticky": self.is_sticky}
-        return [
-            *(word for word, is_set in flags.items() if is_set),
-            *(f"allow={subnet}" for subnet in self.allowed),
-            *([f"auth={self.logins}"] if self.logins else []),
-            *([f"weight={self.weight}"] if self.weight is not None else []),
-        ]
+        return list(dict.fromkeys(self.words))
 
 
 def read_routes(service: str, label: str) -> list[Route]:
@@ -131,13 +181,17 @@ def route_of_parts(parts: Iterable[tuple[str, str]]) -> str:
             raise SpecError(LABEL, f"{key[:40]!r} is not known; there are {', '.join(PARTS)}")
         if key in given:
             raise SpecError(LABEL, f"{key} is given twice")
+        if key == "header":  # the label separates options by blanks, and routes by commas
+            value = re.sub(
+                r"[%,\s]", lambda found: quote(found[0]), re.sub(r":\s+", ":", value, count=1)
+            )
         if not re.fullmatch(_VALUES.get(key, "(?i:true|false)"), value):
             raise SpecError(
                 LABEL, f"{key} cannot be {value[:80]!r}; write {_EXAMPLES.get(key, 'true')}"
             )
-        if key != "allow":
+        if key not in REPEATABLE:
             given[key] = value
-        if key in ("allow", "auth", "weight"):
+        if key in _VALUED:
             options.append(f"{key}={value}")
         elif key in SWITCHES and value.lower() == "true":
             options.append(key)
@@ -182,47 +236,126 @@ def with_logins(label: str, names: Mapping[str, str]) -> str:
     return re.sub(r"(?<=\sauth=)[^\s,]+", lambda found: names.get(found[0], found[0]), label)
 
 
+def with_auth_services(label: str, rename: Callable[[str], str]) -> str:
+    """Return *label* with other names for the services that `forward-auth=` asks."""
+    return re.sub(r"(?<=\sforward-auth=)[^\s,:/]+", lambda found: rename(found[0]), label)
+
+
 def _read_route(service: str, text: str) -> Route:
     match = _ROUTE.fullmatch(text)
     port = int(match["port"] or 80) if match is not None else 0
     if match is None or not 0 < port < 65_536:
+        known = ", ".join((*SWITCHES, *(f"{key}=" for key in _VALUED)))
         raise SpecError(
             LABEL,
             f"{text[:80]!r} is not a route; write for example shop.example.com/api 8080, "
-            f"and behind that any of {', '.join(SWITCHES)}, allow=SUBNET, auth=SECRET, weight=N",
+            f"and behind that any of {known}",
         )
     path = match["path"] or "/"
     if path.endswith("/*") and not match["exact"]:
         path = path[:-2] or "/"
-    options = match["options"].split()
-    logins = [word.removeprefix("auth=") for word in options if word.startswith("auth=")]
-    allowed = tuple(word.removeprefix("allow=") for word in options if word.startswith("allow="))
-    if len(logins) > 1:
+    words = tuple(match["options"].split())
+    given: dict[str, list[str]] = {key: [] for key in (*SWITCHES, *_VALUED)}
+    for key, _, value in (word.partition("=") for word in words):
+        given[key].append(value)
+    if len(given["auth"]) > 1:
         raise SpecError(LABEL, f"{text[:80]!r} names several secrets; put all logins into one")
-    weights = [word.removeprefix("weight=") for word in options if word.startswith("weight=")]
-    if weights and not (
+    if (weights := given["weight"]) and not (
         re.fullmatch(_VALUES["weight"], " ".join(weights)) and int(weights[0]) <= WEIGHT_MAX
     ):
         raise SpecError(LABEL, f"{text[:80]!r} must have one weight, from 0 to {WEIGHT_MAX}")
-    for subnet in allowed:
+    for subnet in given["allow"]:
         try:
             ip_network(subnet, strict=False)
         except ValueError:
             raise SpecError(LABEL, f"allow={subnet[:60]} is not an address or a subnet") from None
-    return Route(
+
+    def each[T](key: str, read: Callable[[str], T]) -> Iterator[T]:
+        if len(given[key]) > 1 and key not in REPEATABLE:
+            raise SpecError(LABEL, f"{text[:80]!r} has {key}= twice")
+        for value in given[key]:
+            try:
+                yield read(value)
+            except ValueError:
+                reason = f"{key} cannot be {value[:80]!r}; write for example {_VALUED[key]}"
+                raise SpecError(LABEL, reason) from None
+
+    route = Route(
         service=service,
         host=match["host"].lower(),
         path=path,
         is_exact=bool(match["exact"]),
         port=port,
-        is_plain="http" in options,
-        is_h2c="h2c" in options,
-        strips="strip" in options,
-        is_sticky="sticky" in options,
-        allowed=allowed,
-        logins=logins[0] if logins else "",
+        words=words,
+        is_plain=bool(given["http"]),
+        is_h2c=bool(given["h2c"]),
+        strips=bool(given["strip"]),
+        is_sticky=bool(given["sticky"]),
+        has_backend_tls=bool(given["backend-tls"]),
+        allowed=tuple(given["allow"]),
+        logins=next(iter(given["auth"]), ""),
         weight=int(weights[0]) if weights else None,
+        auth_service=next(each("forward-auth", _read_auth_service), None),
+        auth_fields=tuple(each("auth-header", _read_field_name)),
+        rate=next(each("rate-limit", _read_rate), None),
+        body_max=next(each("max-body", parse_size), 0) or math.inf,
+        answer_seconds=next(each("timeout", _read_seconds), 0.0),
+        idle_seconds=next(each("idle-timeout", _read_seconds), 0.0),
+        redirect=next(each("redirect", _read_redirect), None),
+        response_fields=tuple(each("header", _read_field)),
     )
+    if route.auth_fields and route.auth_service is None:
+        raise SpecError(LABEL, f"{text[:80]!r} has auth-header=, which needs forward-auth=")
+    if route.redirect and weights:
+        raise SpecError(LABEL, f"{text[:80]!r} is a redirect, which cannot have a weight")
+    if route.redirect == ("", route.host, "", "") and not route.strips:
+        raise SpecError(LABEL, f"{text[:80]!r} redirects to itself")
+    return route
+
+
+# Each of these reads the value of an option, or raises ValueError.
+
+
+def _matched(pattern: str, text: str) -> re.Match[str]:
+    if (match := re.fullmatch(pattern, text)) is None:
+        raise ValueError(text)
+    return match
+
+
+def _read_seconds(text: str) -> float:
+    """0 is no limit."""
+    return min(parse_duration(text), 10**18) / 1e9 or math.inf
+
+
+def _read_rate(text: str) -> Rate:
+    match = _matched(r"([1-9][0-9]{0,8})/([0-9]{0,5})(s|m|h)", text)
+    if not (seconds := parse_duration(f"{match[2] or 1}{match[3]}") / 1e9):
+        raise ValueError(text)
+    return Rate(int(match[1]), seconds)
+
+
+def _read_auth_service(text: str) -> AuthService:
+    match = _matched(r"([A-Za-z0-9][-A-Za-z0-9_.]*)(?::([1-9][0-9]{0,4}))?(/[!-~]*)?", text)
+    if (port := int(match[2] or 0)) > 65_535:
+        raise ValueError(text)
+    return AuthService(match[1], port, match[3] or "/")
+
+
+def _read_redirect(text: str) -> Redirect:
+    authority = r"[A-Za-z0-9][-A-Za-z0-9.]*(?::[0-9]{1,5})?"
+    match = _matched(rf"(?:(?:(https?)://)?({authority}))?(/[!->@-~]*)?(\?[!-~]*)?", text)
+    return Redirect(match[1] or "", (match[2] or "").lower(), match[3] or "", match[4] or "")
+
+
+def _read_field_name(text: str) -> str:
+    if _FRAMING.fullmatch(text):
+        raise ValueError(text)
+    return _matched(_FIELD_NAME, text)[0]
+
+
+def _read_field(text: str) -> tuple[bytes, bytes]:
+    match = _matched(r"([^:]*):([ -~]{0,4096})", unquote(text))
+    return _read_field_name(match[1]).encode(), match[2].strip().encode()
 
 
 def write_route(host: str, path: str, port: int, *, is_exact: bool, is_plain: bool = False) -> str:
@@ -244,5 +377,5 @@ def is_routed(labels: Mapping[str, str]) -> bool:
 
 def routed_ports(labels: Mapping[str, str]) -> frozenset[int]:
     """The ports of its tasks to which they send them."""
-    ports = {route.port for route in valid_routes(labels.get(LABEL, ""))}
+    ports = {one.port for one in valid_routes(labels.get(LABEL, "")) if one.redirect is None}
     return frozenset(ports | {FUNCTION_PORT} if FUNCTION in labels else ports)

@@ -33,7 +33,7 @@ SOURCES: Mapping[str, Callable[[Mapping[str, str], Mapping[str, str]], None]] = 
 )
 EVERY_MIN, EVERY_MAX = 1.0, 86400.0
 #: A grant is KIND=NAME. A stack that 1.0.0 has followed may also have those of hostaccess.py.
-GRANT_KINDS: Final = "secret", "config", "volume", "network"
+GRANT_KINDS: Final = "secret", "config", "volume", "network", "service"
 GRANTS_MAX: Final = 500
 #: Where a followed stack's first grants are still to come from: the file as it is now, or for one
 #: that 1.0.0 has followed, its services. After that it is nowhere.

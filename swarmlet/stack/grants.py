@@ -31,7 +31,7 @@ from swarmlet.model.hostaccess import (
 )
 from swarmlet.model.replicatedvolumes import named_mounts
 from swarmlet.model.routes import LABEL as ROUTES
-from swarmlet.model.routes import read_routes
+from swarmlet.model.routes import Route, read_routes
 from swarmlet.stack.checks import DeployError
 from swarmlet.stack.compose.translate import Stack
 from swarmlet.stack.plan import Present, named, stack_of
@@ -68,6 +68,10 @@ class Swarm:
                 name, row = self._find(kind, reference)
                 if not (name in declared if row is None else stack_of(row) == self.name):
                     found.add(f"{kind}={name}")
+        # With forward-auth=, a route can read the pages of a service past that one's guards.
+        routes = (route for spec in stack.services.values() for route in _routes(spec))
+        asked = {route.auth_service.name for route in routes if route.auth_service}
+        found |= {f"service={name}" for name in asked - stack.services.keys()}
         rows = self.present.service.values()
         mounted = {(source, stack_of(row)) for row in rows for source in self._sources(row["Spec"])}
         sources = {source for spec in stack.services.values() for source in self._sources(spec)}
@@ -140,7 +144,7 @@ class Swarm:
                 targets = (one.target for one in self._read(spec).task.networks)
                 yield from (one for one in targets if one not in (HOST_NETWORK, NO_NETWORK))
             if kind == "secret":
-                yield from _logins(spec)
+                yield from (route.logins for route in _routes(spec) if route.logins)
 
     def _find(self, kind: str, reference: str) -> tuple[str, Mapping[str, Any] | None]:
         """The name and the row of an object. As in the API, an ID comes before a name."""
@@ -168,13 +172,12 @@ class Swarm:
         return owners <= {self.name} and (has_prefix or self.is_complete or bool(owners))
 
 
-def _logins(spec: Document) -> set[str]:
-    """The secrets that the ingress reads for the service's routes. Raises DeployError."""
+def _routes(spec: Document) -> list[Route]:
+    """Raises DeployError."""
     try:
-        routes = read_routes(spec["Name"], spec["Labels"].get(ROUTES, ""))
+        return read_routes(spec["Name"], spec["Labels"].get(ROUTES, ""))
     except SpecError as exc:
         raise DeployError(f"service {spec['Name']}: {exc}") from None
-    return {route.logins for route in routes if route.logins}
 
 
 def look_at_swarm(client: Client, name: str, stack: Stack | None = None) -> Swarm:

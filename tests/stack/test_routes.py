@@ -120,3 +120,14 @@ def test_an_export_gives_the_routes_back() -> None:
 
     kinds = [one["kind"] for one in write_services("s", "web", spec, set())]
     assert "Ingress" not in kinds, "it could not guard the route"
+
+
+def test_a_file_names_its_own_services_briefly_and_writes_fields_plainly() -> None:
+    long = "{host: a, forward-auth: 'sso:81/v', header: {X-A: '1, 2%', Server: ''}, max-body: 1m}"
+    stack, refusals = read(f"x-swarmlet: {{routes: [{long}, b forward-auth=c]}}", "sso: {image: a}")
+    spec = completed(stack.services["s_web"])
+    own, other = read_routes("", spec["Labels"][LABEL])
+    assert (own.auth_service, other.auth_service) == (("s_sso", 81, "/v"), ("c", 0, "/"))
+    assert (own.response_fields, refusals) == (((b"X-A", b"1, 2%"), (b"Server", b"")), "")
+    document = write_compose("s", [spec], {"network": {}, "secret": {}, "config": {}})
+    assert " forward-auth=sso:81/v " in document["services"]["web"]["x-swarmlet"]["routes"][0]

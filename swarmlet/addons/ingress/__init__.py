@@ -7,7 +7,10 @@ enable` (daemon/proxies.py), or which `swarmlet ingress serve` runs in the foreg
     proxy.py          decides about each request, and hands it to a task with addons/proxy
     table.py          which route a request takes, and which tasks serve it
     readings.py       the ways in which servers read a path; a request passes the guards of all
-    guards.py         a route's allow-list and logins (pure)
+    relays.py         applies a route's limits and response fields to a request under way
+    guards.py         reads a route's logins, and counts requests for its rate limit (pure)
+    logins.py         checks passwords against bcrypt hashes, in a thread
+    forwardauth.py    asks another service whether a request may pass
     sni.py            shows each client the certificate of the host that it names
 
 A route is a label of its service (model/routes.py), and so it comes and goes with it. Routes, tasks

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import hashlib
+import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from urllib.parse import unquote
 
-from swarmlet.addons.ingress.guards import read_logins
+from swarmlet.addons.ingress.forwardauth import plain_name
+from swarmlet.addons.ingress.guards import Logins, read_logins
 from swarmlet.addons.ingress.readings import fold_case, readings, steps_up, without_prefix
 from swarmlet.addons.proxy.backends import Backend, Balancer, WeightedBalancer
-from swarmlet.addons.proxy.feed import Feed, Service
+from swarmlet.addons.proxy.feed import Feed, Service, Task
 from swarmlet.addons.proxy.forwarded import parse_networks
 from swarmlet.fields.errors import SpecError
-from swarmlet.model.routes import WEIGHT_DEFAULT, Route, read_routes, valid_routes
+from swarmlet.model.routes import WEIGHT_DEFAULT, AuthService, Route, read_routes, valid_routes
 from swarmlet.util.numerals import is_number
 
 
@@ -125,9 +127,10 @@ class Index:
                     yield routes
 
 
-def _names_of(host: str) -> tuple[str, str, str]:
+@lru_cache(256)
+def _names_of(host: str) -> tuple[str, ...]:
     """The hosts of routes that match *host*, the nearest first."""
-    return host, f"*.{host.partition('.')[2]}", ""
+    return host, *(f"*{host[at:]}" for at, mark in enumerate(host) if mark == "."), ""
 
 
 def _find[T](hosts: Mapping[str, _Paths[T]], host: str, path: str) -> list[T] | None:
@@ -145,7 +148,7 @@ def _ends(routes: Iterable[Route]) -> set[tuple[str, int, str]]:
 class Destination:
     """The ready tasks behind some *routes*, which take the same requests.
 
-    Where services share a route, the allow-list and the logins of each apply to all.
+    Where services share a route, the guards of each apply to all.
     """
 
     def __init__(
@@ -155,38 +158,83 @@ class Destination:
         secrets: Mapping[str, bytes],
         feed: Feed,
     ) -> None:
-        self.name = routes[0].service
+        self.name, self.place = routes[0].service, routes[0].place
+        #: With the tasks of a route of weight 0, which keep their sticky clients.
         self.route_of: dict[Backend, Route] = {}
         shares: list[tuple[int, list[Backend]]] = []
         for route in routes:
-            if route.weight == 0:
-                continue
-            shares.append((route.weight or WEIGHT_DEFAULT, backends := []))
-            service = services[route.service]
-            old_port = _port_before(route, service.routes_before)
-            for task in service.tasks:
-                if task.is_ready:
-                    port = old_port if task.is_outdated else route.port
-                    backends.append(feed.backend(task, port))
+            backends = _backends(route, services[route.service], feed)
             self.route_of |= dict.fromkeys(backends, route)
+            if route.weight != 0:
+                shares.append((route.weight or WEIGHT_DEFAULT, backends))
         is_weighted = any(route.weight is not None for route in routes)
         self.balancer = WeightedBalancer(shares) if is_weighted else Balancer(list(self.route_of))
         self.is_plain = any(route.is_plain for route in routes)
+        self.redirecting = next((route for route in routes if route.redirect), None)
         self.allowed = [parse_networks(route.allowed) for route in routes if route.allowed]
-        self.logins: list[frozenset[bytes]] = []
+        self.rates = {route.rate for route in routes if route.rate}
         #: Why nobody can be let in.
         self.fault = ""
+        self.logins: list[Logins] = []
         for name in {route.logins for route in routes} - {""}:
             try:
                 self.logins.append(read_logins(secrets.get(name)))
             except ValueError as exc:
                 self.fault = f"the secret {name} with its logins {exc}"
-        #: The name of the cookie for sticky sessions, and the backends by its values.
-        self.cookie = b""
+        self.auth_services: dict[AuthService, Balancer] = {}
+        for asked in (route.auth_service for route in routes if route.auth_service):
+            try:
+                way = route_to(asked, services)
+                self.auth_services[asked] = Balancer(_backends(way, services[asked.name], feed))
+            except ValueError as exc:
+                self.fault = str(exc)
+        #: The names of `auth-header=`; None unless a service here relies on `forward-auth=`.
+        #: Its open routes count too, since the program cannot tell by which a request has come.
+        self.identity: frozenset[bytes] | None = None
+        labels = {route.service: services[route.service].routes for route in routes}
+        own = [one for name, label in labels.items() for one in routes_of(name, label)[0]]
+        if any(route.auth_service for route in own):
+            names = (name for route in own for name in route.auth_fields)
+            self.identity = frozenset(plain_name(name.encode()) for name in names)
+        #: The backends by the values of the cookies for sticky sessions, and those cookies' names.
+        #: Each service has its own, so that one which joins the route moves nobody.
         self.by_cookie: dict[bytes, Backend] = {}
+        self.cookies: dict[str, bytes] = {}
         if any(route.is_sticky for route in routes):
-            self.cookie = b"swarmlet-" + cookie_value(min(route.service for route in routes))[:8]
+            self.cookies = {name: b"swarmlet-" + cookie_value(name)[:8] for name in labels}
             self.by_cookie = {cookie_value(backend.task): backend for backend in self.route_of}
+        #: Whether its requests need more than the plain relay.
+        self.is_adjusted = (
+            bool(self.cookies)
+            or self.identity is not None
+            or any(
+                one.answer_seconds
+                or one.idle_seconds
+                or one.response_fields
+                or one.body_max < math.inf
+                for one in routes
+            )
+        )
+
+
+def route_to(asked: AuthService, services: Mapping[str, Service]) -> Route:
+    """Return how the service of `forward-auth=` is reached. Raises ValueError if it is not."""
+    service = services.get(asked.name)
+    own = routes_of(asked.name, service.routes)[0] if service else ()
+    if not (routes := [route for route in own if route.redirect is None]):
+        raise ValueError(f"forward-auth needs a service {asked.name} that has a route of its own")
+    matching = (route for route in routes if asked.port in (0, route.port))
+    return next(matching, Route(service=asked.name, port=asked.port))
+
+
+def _backends(route: Route, service: Service, feed: Feed) -> list[Backend]:
+    def backend(task: Task, way: Route) -> Backend:
+        name = "" if way.host.startswith("*") else way.host
+        return feed.backend(task, way.port, name if way.has_backend_tls else None)
+
+    before = _route_before(route, service.routes_before)
+    ready = (task for task in service.tasks if task.is_ready)
+    return [backend(task, before if task.is_outdated else route) for task in ready]
 
 
 def cookie_value(task: str) -> bytes:
@@ -194,7 +242,8 @@ def cookie_value(task: str) -> bytes:
     return hashlib.sha256(task.encode()).hexdigest()[:20].encode()
 
 
-def _port_before(route: Route, label: str) -> int:
-    """Return where the tasks listen that were made when the service had the routes in *label*."""
-    ports = [old.port for old in valid_routes(label) if old.place == route.place]
-    return ports[0] if ports and route.port not in ports else route.port
+def _route_before(route: Route, label: str) -> Route:
+    """Return how the tasks listen that were made when the service had the routes in *label*."""
+    olds = [old for old in valid_routes(label) if old.place == route.place]
+    ways = [(old.port, old.has_backend_tls) for old in olds]
+    return olds[0] if olds and (route.port, route.has_backend_tls) not in ways else route

@@ -24,6 +24,7 @@ from swarmlet.model.routes import (
     join_routes,
     split_routes,
     valid_routes,
+    with_auth_services,
     with_logins,
 )
 from swarmlet.stack.compose.interpolation import escaped
@@ -220,7 +221,7 @@ class _Writer:
             for route in routes
             if route.logins
         }
-        return split_routes(with_logins(label, names))
+        return split_routes(with_auth_services(with_logins(label, names), self.short))
 
     def sidecar(self, sidecar: Document, spec: Document, service: str) -> Document:
         """A container beside that of *service*, as a service in its network."""

@@ -12,15 +12,17 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.model.routes import (
     LABEL,
     PARTS,
+    REPEATABLE,
     check_routes,
     from_url_form,
     join_routes,
     route_of_parts,
     split_routes,
+    with_auth_services,
     with_logins,
 )
 from swarmlet.stack.document import Map, Spot, names_text
-from swarmlet.stack.labels import real_name
+from swarmlet.stack.labels import real_name, scoped
 
 KEY = "routes"
 #: The labels by which other proxies route a host name to a container, and those proxies.
@@ -30,8 +32,9 @@ OTHER_PROXIES = {
 }
 
 
-def add_routes(spec: dict[str, Any], stack: str, spot: Spot, secrets: Spot) -> None:
-    """Give *spec* the routes of the service at *spot*. *secrets* is that section of the file."""
+def add_routes(spec: dict[str, Any], stack: str, spot: Spot, root: Spot) -> None:
+    """Give *spec* the routes of the service at *spot*, in the file *root*."""
+    secrets, services = root.at("secrets"), dict(root.at("services").entries())
     names = {short: real_name(stack, short, one) for short, one in secrets.entries()}
     labels = spot.at("deploy", "labels", LABEL), spot.at("labels", LABEL)
     texts = [_checked(one, one.text()) for one in labels if one.is_given]
@@ -47,7 +50,10 @@ def add_routes(spec: dict[str, Any], stack: str, spot: Spot, secrets: Spot) -> N
     # On the containers it would mean nothing, and a change of it would replace them.
     spec["TaskTemplate"]["ContainerSpec"].get("Labels", {}).pop(LABEL, None)
     if texts := list(filter(split_routes, texts)):
-        spec["Labels"][LABEL] = with_logins(join_routes(dict.fromkeys(texts)), names)
+        spec["Labels"][LABEL] = with_auth_services(
+            with_logins(join_routes(dict.fromkeys(texts)), names),
+            lambda name: scoped(stack, name) if name in services else name,
+        )
 
 
 def tell_other_proxies(services: Spot) -> None:
@@ -80,10 +86,12 @@ def _long_form(spot: Spot) -> str:
     for key, one in spot.entries():
         if key not in PARTS:
             one.refuse(f"is not known; there are {', '.join(PARTS)}")
-        elif key == "allow":
+        elif key == "header" and isinstance(one.value, Map):
+            parts += [(key, f"{name}:{value.text()}") for name, value in one.entries()]
+        elif key in REPEATABLE:
             # An empty list must not come to mean all clients.
-            subnets = one.texts() if isinstance(one.value, list) else [one.text()]
-            parts += [(key, subnet) for subnet in subnets or [""]]
+            values = one.texts() if isinstance(one.value, list) else [one.text()]
+            parts += [(key, value) for value in values or [""]]
         else:
             parts.append((key, one.text()))
     try:

@@ -253,7 +253,7 @@ def write_service(
     if own := _extension(spot, ports):
         spec["Swarmlet"] = own
     spec["Labels"] |= _data_labels(spot.at("x-swarmlet"), container)
-    routes.add_routes(spec, stack, spot, root.at("secrets"))
+    routes.add_routes(spec, stack, spot, root)
     tell_own_name(spot, spec)
     return spec
 

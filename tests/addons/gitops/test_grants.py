@@ -92,6 +92,8 @@ def mounting(definition):
         ),
         (stack_with("secrets: [later]", "secrets: {later: {external: true}}"), "secret=later"),
         (stack_with("deploy: {labels: {swarmlet.routes: / auth=payroll}}"), "secret=payroll"),
+        (stack_with("x-swarmlet: {routes: [/ forward-auth=db/a]}"), "service=db"),
+        (stack_with("x-swarmlet: {routes: [/ forward-auth=web/a]}"), None),
         (stack_with("configs: [page]", "configs: {page: {external: true}}"), "config=page"),
         (stack_with("networks: [n]", "networks: {n: {name: backend}}"), "network=backend"),
         (stack_with("networks: [n]", "networks: {n: {name: id-backend}}"), "network=backend"),

@@ -7,13 +7,14 @@ import pytest
 from swarmlet.addons.ingress.table import Index
 from swarmlet.fields.errors import SpecError
 from swarmlet.model.proxies import parse_listen
-from swarmlet.model.routes import parse_route, read_routes
+from swarmlet.model.routes import LABEL, parse_route, read_routes, routed_ports
 
 ROUTES = [
     *read_routes("any", "/ 9000"),
     *read_routes("shop", "shop.example.com, *.example.com/static 81"),
     *read_routes("api", "shop.example.com/api/ 82, shop.example.com=/api/health 83"),
     *read_routes("files", "shop.example.com/my%20files 84, shop.example.com=/a%20b 85"),
+    *read_routes("eu", "*.eu.example.com/static 86"),
 ]
 
 
@@ -30,7 +31,10 @@ ROUTES = [
         ("shop.example.com", "/a b", 85),
         ("www.example.com", "/static/a.css", 81),
         ("www.example.com", "/", 9000),
-        ("a.www.example.com", "/static/a.css", 9000),
+        ("a.www.example.com", "/static/a.css", 81),
+        ("a.b.eu.example.com", "/static/a.css", 86),
+        ("a.b.eu.example.com", "/", 9000),
+        ("notexample.com", "/static/a.css", 9000),
         ("example.com", "/static/", 9000),
     ],
 )
@@ -58,6 +62,23 @@ def test_options_are_read_as_they_are_written() -> None:
 def test_a_guard_that_cannot_be_kept_is_refused(options: str) -> None:
     with pytest.raises(SpecError):
         read_routes("web", f"shop 80 {options}")
+
+
+@pytest.mark.parametrize(
+    "options",
+    ["timeout=30", "timeout=1s timeout=2s", "idle-timeout=-1s", "max-body=much", "rate-limit=5",
+     "rate-limit=0/s", "rate-limit=5/0s", "redirect=ftp://a", "redirect=shop", "redirect=/ü",
+     "redirect=a weight=1", "header=A", "header=A:b%0D%0AC:d", "header=Content-Length:0",
+     "forward-auth=http://sso", "forward-auth=sso:70000", "auth-header=X-User",
+     "forward-auth=sso auth-header=Transfer-Encoding"],
+)  # fmt: skip
+def test_an_option_that_cannot_work_is_refused_by_its_name(options: str) -> None:
+    with pytest.raises(SpecError, match=options.split()[-1].partition("=")[0]):
+        read_routes("web", f"shop 80 {options}")
+
+
+def test_a_task_need_not_listen_on_the_port_of_a_redirect() -> None:
+    assert routed_ports({LABEL: "shop 81, www.shop redirect=shop"}) == {81}
 
 
 @pytest.mark.parametrize("options", ["weight=-1", "weight=1001", "weight=½", "weight=1 weight=2"])
