@@ -35,7 +35,7 @@ from swarmlet.util.records import dataclass
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
     from typing import Any
 
 SWARMLET = "/opt/swarmlet/bin/swarmlet"
@@ -43,9 +43,13 @@ AT_ONCE = 8
 #: Seconds for which a token is valid, and for a node that has joined to become ready.
 TOKEN_SECONDS, READY_SECONDS = 600, 120.0
 SSH_OPTIONS = ("-T", "-oConnectTimeout=20", "-oServerAliveInterval=15", "-oControlMaster=auto")
+#: The oldest that a package runs with, as in its Depends.
+GLIBC_MIN = (2, 36)
 LOOK = """
 [ -d /run/systemd/system ] || { echo "it does not run systemd" >&2; exit 1; }
 echo "machine=$(uname -m)"
+echo "bits=$(getconf LONG_BIT)"
+echo "libc=$(getconf GNU_LIBC_VERSION 2>/dev/null || ldd --version 2>&1 | head -n 1)"
 echo "version=$(readlink /opt/swarmlet/current)"
 PATH=/opt/swarmlet/bin:$PATH
 echo "swarm=$(swarmlet info --format '{{.Swarm.LocalNodeState}} {{.Swarm.NodeID}}' 2>/dev/null)"
@@ -79,6 +83,26 @@ def ssh_destination(target: str) -> list[str]:
         user, ipv6, host, port = found.groups("")
         return ["-p", port, "--", f"{user}{ipv6}{host}"]
     return ["--", target]
+
+
+def architecture_of(facts: Mapping[str, str]) -> str:
+    """That of the package which a machine needs. Raises Failure if none can run there.
+
+    The kernel alone does not tell: 32-bit Raspberry Pi OS boots one of 64 bits on a Pi 4 or 5.
+    """
+    if facts["bits"] == "32":
+        raise Failure(
+            f"its system has 32 bits (on a kernel for {facts['machine']}), and swarmlet needs 64; "
+            "install a 64-bit system, such as Raspberry Pi OS (64-bit)"
+        )
+    libc = facts["libc"]
+    found = re.fullmatch(r"(?i).*(?:glibc|gnu libc).* ([0-9]+)\.([0-9]+)[0-9.]*", libc)
+    if found is None or (int(found[1]), int(found[2])) < GLIBC_MIN:
+        raise Failure(
+            f"its C library is {libc or 'unknown'}, and swarmlet needs glibc "
+            f"{GLIBC_MIN[0]}.{GLIBC_MIN[1]} or newer, as Debian 12 has"
+        )
+    return ARCHITECTURES.get(facts["machine"], facts["machine"])
 
 
 class Ssh:
@@ -192,7 +216,7 @@ class Adder:
             self._role = old["Role"]
             for warning in old["Warnings"]:
                 complain(f"swarmlet: {warning}")
-        architecture = ARCHITECTURES.get(facts["machine"], facts["machine"])
+        architecture = architecture_of(facts)
         if (source := sources.get(architecture)) is None:
             raise Failure(
                 f"it is {architecture}; give --package with a file that "

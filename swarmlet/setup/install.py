@@ -211,7 +211,8 @@ def install(
     """
     command = [executable or program(), "daemon", *options]
     require_root()
-    if not BOOTED.is_dir():
+    is_offline = not BOOTED.is_dir()  # as in the chroot of an image that will boot with systemd
+    if is_offline and (start or shutil.which("systemctl") is None):
         raise InstallError(
             "this machine does not run systemd, so there is no unit to install.\n"
             "Let its own init run this at boot and again whenever it ends, as root:\n"
@@ -226,7 +227,8 @@ def install(
         )
     _write(UNIT, text, report)
     reserve_interfaces(report)
-    systemctl("daemon-reload")
+    if not is_offline:
+        systemctl("daemon-reload")
     systemctl("enable", UNIT.name)
     report("enabled at boot")
     if start:

@@ -61,6 +61,8 @@ def install(
             _link()
     except (UpgradeError, OSError) as error:
         raise InstallError(str(error)) from error
+    if service.UNIT.resolve() == Path(os.devnull) and not (start or force):
+        return  # it is masked
     program, command = str(ROOT / PROGRAMS[0]), service.command_of(text_of(service.UNIT))
     if command[:1] == [program] and not options and not force:
         if start:

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import trio
 
 from swarmlet.model.versions import is_older
 from swarmlet.upgrade.archive import read_manifest_untrusted
@@ -30,6 +31,15 @@ sed -i "s|$1|/opt/swarmlet/bin/swarmlet|" /etc/systemd/system/swarmlet.service
 systemctl daemon-reload
 systemctl start swarmlet
 """
+#: This machine's system as an image that has never booted, in the folder `root`.
+MAKE_IMAGE = """
+mkdir upper work root
+mount -t overlay -o lowerdir=/,upperdir=upper,workdir=work overlay root
+mount -t proc proc root/proc; mount --bind /dev root/dev; mount -t tmpfs tmpfs root/run
+mount -t tmpfs tmpfs root/var/tmp; rm -rf root/var/lib/swarmlet root/usr/sbin/policy-rc.d
+cp ../../*.deb root/var/tmp/
+"""
+AS_IF_OLDER = "cd /opt/swarmlet; mv $(readlink current) versions/0.1; ln -sfn versions/0.1 current"
 
 
 def test_versions_are_ordered_by_release_and_then_by_the_time_of_their_commit() -> None:
@@ -105,3 +115,43 @@ async def test_packages_take_over_from_pip_and_from_each_other() -> None:
         await init.run(SWARMLET, "install")
         said = await init.run(SWARMLET, "info", "--format={{.Name}} {{.ServerVersion}} {{.Images}}")
         assert said.stdout == "elsewhere 1.2 1\n"
+
+
+@pytest.mark.level5
+@pytest.mark.costly
+@pytest.mark.skipif(not systemd.PROGRAM.exists(), reason="no systemd on this machine")
+async def test_dpkg_enables_the_daemon_in_an_image_and_starts_it_only_where_it_may() -> None:
+    async with Lab(1) as lab:
+        [host] = lab.hosts
+        options = "--quick", "--reuse", "--format=deb", f"--output={lab.folder}"
+        deb = (
+            await trio.run_process([ROOT / "scripts/package", *options], capture_stdout=True)
+        ).stdout
+        dpkg = f"dpkg --force-depends -i {deb.decode().strip()}"
+
+        async def shell(script: str, *enter: str) -> str:
+            return (await host.run(*enter, "sh", "-ec", script, within=400)).stdout
+
+        image = host.folder / "image"
+        await shell(f"mkdir {image}; mount -t tmpfs tmpfs {image}; cd {image}; {MAKE_IMAGE}")
+        chroot = "chroot", str(image / "root")
+        assert "enabled at boot" in await shell("dpkg --force-depends -i /var/tmp/*.deb", *chroot)
+        assert await shell("systemctl is-enabled swarmlet", *chroot) == "enabled\n"
+        await shell("test ! -e /var/lib/swarmlet; test ! -e /run/swarmlet", *chroot)
+        await shell("dpkg -r swarmlet; ! ls /etc/systemd/system/*.wants/swarmlet.service", *chroot)
+        await shell(f"umount -l {image}")
+
+        await shell(f"cp -a /var/lib/dpkg {image}; mount --bind {image}/dpkg /var/lib/dpkg")
+        await shell("mount -t tmpfs tmpfs /var/log")
+        enter = (await packaged.boot(host)).enter()
+        state = "; systemctl is-enabled swarmlet || true; systemctl is-active swarmlet || true"
+        again = "/var/lib/dpkg/info/swarmlet.postinst configure 1.0"
+        policy = "/usr/sbin/policy-rc.d"
+        for script, wanted in [
+            (f"echo 'exit 101' > {policy}; chmod +x {policy}; {dpkg}", "enabled inactive"),
+            (f"rm {policy}; {again}", "enabled active"),
+            (f"systemctl disable --now swarmlet; {AS_IF_OLDER}; {again}", "disabled inactive"),
+            (f"ln -sf /dev/null /etc/systemd/system/swarmlet.service; {again}", "masked inactive"),
+        ]:
+            assert (await shell(script + state, *enter)).split()[-2:] == wanted.split()
+        assert await shell("readlink /opt/swarmlet/current") != "versions/0.1\n"
