@@ -820,6 +820,10 @@ class Issuers:
     roots: str = ""  # PEM: CAs that the directory's own HTTPS may have, besides the host's
     swarm_ca: bool = False
     domains: tuple[str, ...] = ()  # that the next root of the swarm's CA is to permit
+    #: For DNS-01: the secret with the provider's credentials, or whether the fleet's hub has them.
+    dns_secret: str = ""
+    dns_by_hub: bool = False
+    binding_secret: str = ""  # with the key for external account binding
 
     @property
     def has_any(self) -> bool:
@@ -872,8 +876,8 @@ class AcmeOrder:
     directory: str
     key: bytes = field(repr=False)  # of the certificate to come, PEM
     url: str = ""
-    token: str = ""  # of the HTTP-01 challenge; "" if the host is validated already
-    answer: str = ""
+    token: str = ""  # of the HTTP-01 challenge; "" with DNS-01
+    answer: str = ""  # to the challenge; "" if the host is validated already
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -898,6 +902,8 @@ class HostCertificate:
     error: str = ""
     failures: int = 0  # in a row
     limited_by: str = ""  # the directory whose rate limit is the reason for the pause
+    renew_from: float = 0.0  # as the CA has advised (RFC 9773); 0: it has not
+    is_forced: bool = False  # `ingress renew` has asked for a new one
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -959,6 +965,7 @@ class Fleet:
     listen: str = ""  # of the hub: [ADDRESS:]PORT
     token_key: bytes = field(default=b"", repr=False)  # of the hub: it signs join tokens
     view_only: bool = False  # of a site: the hub's users are viewers here
+    dns_secret: str = ""  # of the hub: the secret with which it answers its sites' DNS-01
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -1054,6 +1061,7 @@ class FleetSite:
     recovery_key: str = field(default="", repr=False)  # of its managers, as `unlock` takes it
     takeover: int = 0  # the highest Cluster.takeover that it has shown; lower ones are refused
     backup_access: str = field(default="", repr=False)  # JSON: what opens its repository
+    domains: tuple[str, ...] = ()  # in which the hub answers DNS-01 for it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -323,7 +323,7 @@ def _matched(pattern: str, text: str) -> re.Match[str]:
 
 
 def _read_seconds(text: str) -> float:
-    """0 is no limit."""
+    """With 0 there is no limit."""
     return min(parse_duration(text), 10**18) / 1e9 or math.inf
 
 
