@@ -42,6 +42,8 @@ class Deployment:
         #: Whether all is changed, so that only the verdict remains.
         self.is_applied = False
         self.is_detached = False
+        #: One that changes nothing has a revision, too, if the last one was not seen to work.
+        self.has_changed = bool(number)
         #: Why it is to end early: one of the reasons in model/stacks.py.
         self.stop = ""
         self.outcome: Mapping[str, Any] | None = None
@@ -54,6 +56,7 @@ class Deployment:
     def add_events(self, events: Sequence[Any]) -> None:
         self._events += events
         self._count += len(events)
+        self.has_changed |= any(isinstance(one, dict) and "Change" in one for one in events)
         self.changed.ring()
 
     @property

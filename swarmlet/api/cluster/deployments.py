@@ -84,7 +84,7 @@ def _write(
             document["State"] = "deploying"
     if deployment is not None:
         document |= {"Events": deployment.events_since(since), "Cursor": deployment.cursor}
-        document |= {"Applied": deployment.is_applied}
+        document |= {"Applied": deployment.is_applied, "Changed": deployment.has_changed}
         document |= deployment.outcome or {"State": "deploying"}
     return document | {"Ended": document["State"] != "deploying"}
 
