@@ -35,6 +35,8 @@ hypothesis.settings.load_profile("swarmlet")
 LEVELS = ("level3", "level4", "level5", "level6")
 #: The longest, which begin first: at the end one of them would keep the other processes waiting.
 LONG = (
+    "test_nodes_are_added_over_ssh_and_upgrade_under_load",
+    "test_a_single_node_survives_bad_packages_and_is_finalized",
     "test_a_site_under_chaos_tells_the_truth",
     "test_twenty_daemons_through_what_happens_in_the_field",
     "test_the_examples_of_services_run_as_they_stand",

@@ -25,7 +25,8 @@ pytestmark = [
         reason="scripts/test brings systemd, OpenSSH and sudo",
     ),
 ]
-SECONDS = 400.0
+#: Three hosts unpack a Python each, under traffic, and beside other labs get a tenth of a core.
+SECONDS = 1200.0
 RAISED = f"keeps level={SCHEMA + 1}"
 
 
