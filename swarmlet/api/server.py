@@ -10,7 +10,7 @@ from swarmlet.api.http.call import Route
 from swarmlet.api.http.router import LateRoutes, Router
 from swarmlet.http.listeners import client_context, serve_tcp, serve_unix
 from swarmlet.http.serving import serve_stream
-lazy from swarmlet.api.cluster import membership, sitesettings, upgrade
+lazy from swarmlet.api.cluster import membership, reboots, sitesettings, upgrade
 lazy from swarmlet.api.containers import attach, execs, files, lifecycle, portforward, usage
 lazy from swarmlet.api.fleet import routes as fleet
 lazy from swarmlet.api.host import build, directories, disk, images, registries, volumes
@@ -81,6 +81,7 @@ LATE_ROUTES = (
     LateRoutes(lambda: alerts.ROUTES),
     LateRoutes(lambda: users.ROUTES),
     LateRoutes(lambda: upgrade.ROUTES),
+    LateRoutes(lambda: reboots.ROUTES, "/swarmlet/(reboot|rebalance|host/reboot)"),
     LateRoutes(lambda: sitesettings.ROUTES),
     LateRoutes(lambda: fleet.ROUTES),
 )

@@ -19,7 +19,7 @@ from swarmlet.model import Proxy, Table
 from swarmlet.model.proxies import DASHBOARD, PROXIES
 from swarmlet.runtime.helperprocess import was_started
 from swarmlet.util.records import dataclass
-lazy from swarmlet.daemon import upgrader
+lazy from swarmlet.daemon import maintenance, upgrader
 lazy from swarmlet.daemon.alerting import Alerting
 lazy from swarmlet.daemon.autoscaling import Autoscaler
 lazy from swarmlet.daemon.backuptimer import BackupTimer
@@ -127,6 +127,15 @@ def _has_upgrade(node: Node) -> bool:
     return any(not one.is_over for one in _store(node).state.rows(Table.UPGRADE).values())
 
 
+def _has_maintenance(node: Node) -> bool:
+    has_rows = _has_rows(Table.REBOOT, node) or _has_rows(Table.SITE_SETTINGS, node)
+    return has_rows and maintenance.is_wanted(_store(node).state)
+
+
+async def _run_maintenance(node: Node) -> None:
+    await maintenance.Maintenance(node.local, _term(node).control).run()
+
+
 def _has_issuer(node: Node) -> bool:
     proxies = _store(node).state.rows(Table.PROXY).values()
     is_enabled = any(proxy.issuers.has_any or proxy.id == DASHBOARD for proxy in proxies)
@@ -173,6 +182,7 @@ COMPONENTS = (
     Component("fleet", MANAGER, _has_fleet, _run_fleet),
     Component("upgrade", MANAGER, _has_upgrade, lambda node: upgrader.run(node.local)),
     Component("volume operations", LEADER, _has_volume_operation, _run_volume_operations),
+    Component("maintenance", LEADER, _has_maintenance, _run_maintenance),
     Component("late images", LEADER, _always, _run_late_images),
     Component("autoscaler", LEADER, _always, _run_autoscaler),
     Component(

@@ -84,11 +84,11 @@ async def _advance(own: LocalNode, control: Control, upgrade: Upgrade) -> float:
                     "Timeout": nanoseconds(upgrade.timeout),
                     "Monitor": nanoseconds(upgrade.monitor),
                 }
-                await _call(own, host, "POST", f"{PATH}/switch", Body.of(as_json(order)))
+                await call_node(own, host, "POST", f"{PATH}/switch", Body.of(as_json(order)))
             case upgrades.Finalize():
-                await _call(own, host, "POST", f"{PATH}/finalize")
+                await call_node(own, host, "POST", f"{PATH}/finalize")
             case upgrades.RemovePackage(_, digest):
-                await _call(own, host, "DELETE", f"{PATH}/packages/{digest}")
+                await call_node(own, host, "DELETE", f"{PATH}/packages/{digest}")
     except ApiError as exc:
         await _store(control, upgrades.halt(upgrade, host, str(exc)))
     return 0.0
@@ -109,10 +109,10 @@ async def _copy(own: LocalNode, step: Copy) -> None:
         with trio.fail_after(CALL_SECONDS):
             if (await source.request("GET", target)).status != 200:
                 raise Unavailable(f"{step.source.name} does not send the package")
-        await _call(own, step.target, "PUT", target, Body(source.receive))
+        await call_node(own, step.target, "PUT", target, Body(source.receive))
 
 
-async def _call(
+async def call_node(
     own: LocalNode, host: Host, method: str, target: str, body: Body | None = None
 ) -> None:
     """Raises ApiError if the node refuses, and one of PASSING if another try may succeed."""

@@ -50,6 +50,7 @@ The map
                       kinds.py is the table of simple kinds (secrets, imagetags, attachments);
                       networks, imagepins, autolock, lookup, users; history records it
     orchestration     orchestrator slots jobs updater updateorder losthosts reaper autoscaling
+                      evictions
     scheduling        scheduler filters ranking constraints bindings stickynodes imageplatforms
     volumes           replication failover volumecopies volumeoptions volumerequests;
                       plain ones: volumemoves
@@ -58,7 +59,7 @@ The map
     dispatch          dispatcher sessions assignments assignmentitems assignmentdiffs nodetasks
                       draining imagecopies logretention routing
     ingress           routing certificates webroots
-    nodes             liveness downcheck membership (who votes in Raft) levels upgrades
+    nodes             liveness downcheck membership (who votes in Raft) levels upgrades reboots
     cluster's record  clustersteps gossipkeys gossippreset rootrotation forcenewcluster
     the loop          leadership view observations taskindex decisions changes clock debounce
                       errorboundary

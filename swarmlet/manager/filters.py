@@ -21,6 +21,7 @@ from swarmlet.manager.hostconflicts import (
     emulated_by,
     lacks_protocol,
     ports_in_use,
+    rebooting_node,
     shuts_down,
 )
 from swarmlet.manager.lookup import is_on_ingress
@@ -221,6 +222,8 @@ def why_away(view: View, node: Node) -> str | None:
         return "disconnected"
     if shuts_down(view, node.id):
         return "shutting down"
+    if node.id == rebooting_node(view.state):
+        return "rebooting"
     if node.witness:
         return "witness"
     if node.spec.availability is not Availability.ACTIVE:

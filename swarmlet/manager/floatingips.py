@@ -8,7 +8,8 @@ from __future__ import annotations
 from swarmlet.cluster.session import FloatingView
 from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.errors import Conflicting
-from swarmlet.model import Availability, FloatingIp, Table
+from swarmlet.manager.hostconflicts import rebooting_node
+from swarmlet.model import Availability, FloatingIp, NodeState, Table
 from swarmlet.model.floatingips import FLOATING_IPS_MAX
 
 
@@ -32,5 +33,9 @@ def view_of(state: ClusterState) -> FloatingView | None:
     if not (rows := state.rows(Table.FLOATING_IP)):
         return None
     nodes = state.nodes.values()
-    drained = (n.id for n in nodes if n.witness or n.spec.availability is Availability.DRAIN)
+    drained = {n.id for n in nodes if n.witness or n.spec.availability is Availability.DRAIN}
+    # A node that is to reboot gives its addresses up only if there is another one to take them.
+    others = (n.id for n in nodes if n.state is NodeState.READY and n.id not in drained)
+    if (rebooting := rebooting_node(state)) and any(one != rebooting for one in others):
+        drained.add(rebooting)
     return FloatingView(addresses=tuple(sorted(rows)), drained=tuple(sorted(drained)))

@@ -24,6 +24,7 @@ from swarmlet.model import (
     PortConfig,
     Protocol,
     PublishMode,
+    Reboot,
     Service,
     Table,
     Task,
@@ -69,6 +70,8 @@ def usable_host(host: HostView) -> HostView:
         is_log_short=host.is_log_short,
         is_disk_low=host.is_disk_low,
         is_memory_low=host.is_memory_low,
+        boot_id=host.boot_id[:TEXT_CHARACTERS_MAX],
+        needs_reboot=host.needs_reboot,
         emulates=tuple(name for name in MACHINES if name in host.emulates),
         reserved=tuple(sorted(host.reserved[:PORTS_MAX])),
     )
@@ -204,6 +207,12 @@ def disk_fault(view: View, node: NodeId) -> str:
 def lacks_address(view: View, node: NodeId) -> bool:
     """Whether the host of *node* no longer has the address by which the others know it."""
     return view.hosts.get(node, _UNTOLD).lacks_address
+
+
+def rebooting_node(state: ClusterState) -> NodeId:
+    """The node that has the turn in a rolling reboot, and so takes no work; "" if there is none."""
+    reboot: Reboot | None = state.find(Table.REBOOT, "reboot")
+    return reboot.node if reboot is not None and reboot.is_active else NodeId("")
 
 
 def shuts_down(view: View, node: NodeId) -> bool:

@@ -52,6 +52,7 @@ from swarmlet.model import NodeId, Table, TaskId
 from swarmlet.util.boundary import UNMARKED, Boundary
 from swarmlet.util.codec import pack
 from swarmlet.util.waiting import wait_any
+lazy from swarmlet.manager import evictions
 
 logger = logging.getLogger(__name__)
 
@@ -168,6 +169,7 @@ class Leadership:
             bindings.record,  # first: the reaper forgets the tasks that confirm a node's report
             reaper.reap_in_steps,
             orchestrator.reconcile_in_steps,
+            self._evict,
             self._replicate,  # between these two, so that one look is enough for a failover
             self._schedule,
             routing.LateAddresses().attach,
@@ -270,6 +272,11 @@ class Leadership:
         for text in sorted(refused - self._refused.get(who, set())):
             logger.warning("allocation refused reason=%s", text)
         self._refused[who] = refused
+
+    def _evict(self, view: View, attempt: Attempt, task_index: TaskIndex) -> Decisions:
+        if not (view.state.rows(Table.REBALANCE) or view.state.rows(Table.REBOOT)):
+            return Decisions()  # most swarms never load that code
+        return evictions.reconcile(view, attempt, task_index)
 
     def _replicate(self, view: View, attempt: Attempt, task_index: TaskIndex) -> Steps[Decisions]:
         return replication.reconcile(view, attempt, task_index, partial(new_id, self.rng))

@@ -8,6 +8,7 @@ one change at a time (volumecopies.py):
     the node has no copy in sync    a copy is built there, while the tasks go on
     the writer has failed           an in-sync copy is promoted, which fences the old writer
     the writer works                its tasks stop, it releases the volume, and the node takes over
+    the writer is about to reboot   the same, if a node with a copy in sync can run the tasks
     the writer's host shuts down    the same, once it has stopped its tasks and unmounted by itself
 
 A host that shuts down waits until the record names it as `leaving`: as a writer until it has handed
@@ -24,10 +25,19 @@ from swarmlet.cluster.state import ClusterState
 from swarmlet.manager import levels, volumecopies
 from swarmlet.manager.bindings import WAITS, Bindings
 from swarmlet.manager.constraints import first_unmet
-from swarmlet.manager.decisions import Attempt, Decisions, Forget, SetDesired, Steps, Store, paced
+from swarmlet.manager.decisions import (
+    Attempt,
+    Decisions,
+    Forget,
+    SetDesired,
+    Steps,
+    Store,
+    at_once,
+    paced,
+)
 from swarmlet.manager.failover import why_no_takeover
 from swarmlet.manager.filters import Load, read_version, why_away, why_full, why_unfit
-from swarmlet.manager.hostconflicts import shuts_down
+from swarmlet.manager.hostconflicts import rebooting_node, shuts_down
 from swarmlet.manager.taskindex import TaskIndex, index_of
 from swarmlet.manager.view import View, is_wanted, slot_key
 from swarmlet.manager.volumecopies import NO_NODE, REBUILD_AFTER, Storage
@@ -191,6 +201,20 @@ def reconcile(
             elif left != volume:
                 decisions.append(Store(volumecopies.changed(volume, left, view.now)))
     return decisions
+
+
+def handovers(view: View, node: NodeId) -> list[str]:
+    """The volumes that *node*, which has the turn in a rolling reboot, has yet to hand over."""
+    mounts, services = Mounts(view), view.state.services
+    if not mounts.volumes:
+        return []
+    tasks = (t for t in view.state.tasks.values() if is_wanted(t) and t.service in services)
+    uses = {
+        task: names for task in tasks if (names := mounts.names_of(services[task.service], task))
+    }
+    planner = _Planner(mounts, at_once(index_of(view, None)), {})
+    groups = filter(planner.before_reboot, _groups(mounts.volumes, uses))
+    return sorted(one.name for group in groups for one in group.volumes if one.writer == node)
 
 
 def _may_use(service: Service, volumes: Collection[str]) -> bool:
@@ -364,13 +388,28 @@ class _Planner:
         own = (volume for volume in volumes if volume.writer == writer)
         if any(self._is_mounted(one) or (one.has_containers and not group.tasks) for one in own):
             return NO_NODE
+        return self._takeover(group)
+
+    def _takeover(self, group: Group) -> NodeId:
+        """The best of the nodes that could run the group's tasks now; "" if none could."""
         able = (
             node
-            for node in volumes[0].in_sync
-            if node in view.state.nodes and self._storage.is_connected(node)
-            if not why_no_takeover(self._storage, volumes, group.tasks, node)
+            for node in group.volumes[0].in_sync
+            if node in self._view.state.nodes and self._storage.is_connected(node)
+            if not why_no_takeover(self._storage, group.volumes, group.tasks, node)
         )
         return min(able, key=partial(self._cost, group), default=NO_NODE)
+
+    def before_reboot(self, group: Group) -> NodeId:
+        """The node that takes the group from the one that is about to reboot; "" if it stays."""
+        node = rebooting_node(self._view.state)
+        if not node or all(volume.writer != node for volume in group.volumes):
+            return NO_NODE
+        if any(map(self._bound_to, group.tasks)):
+            return NO_NODE
+        # Standalone containers do not follow their volumes.
+        is_tied = any(one.has_containers and not group.tasks for one in group.volumes)
+        return NO_NODE if is_tied or not self._storage.is_connected(node) else self._takeover(group)
 
     def _is_allowed(self, group: Group, node: NodeId) -> bool:
         services = map(self._view.state.services.__getitem__, {t.service for t in group.tasks})
@@ -395,6 +434,8 @@ class _Planner:
         for node in sorted(writers):
             if storage.is_connected(node) and shuts_down(view, node):
                 return self._successor(group, node)
+        if to := self.before_reboot(group):
+            return to
         for volume in group.volumes:
             to = volume.moving_to
             if to and can_serve(to) and not storage.is_drained(to):

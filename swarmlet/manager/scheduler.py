@@ -7,8 +7,8 @@ user reads in `service ps`.
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Set
+from collections import Counter, defaultdict
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from functools import cache, cached_property, partial
 from itertools import chain
@@ -44,7 +44,13 @@ from swarmlet.manager.filters import (
     why_full,
     why_unfit,
 )
-from swarmlet.manager.hostconflicts import ports_in_use, swarm_ports, unreserved_first
+from swarmlet.manager.hostconflicts import (
+    is_ailing,
+    ports_in_use,
+    rebooting_node,
+    swarm_ports,
+    unreserved_first,
+)
 from swarmlet.manager.ranking import FAILURES_MAX, FAILURES_WINDOW, Candidates, Pool, Present
 from swarmlet.manager.replication import Mounts
 from swarmlet.manager.stickynodes import (
@@ -112,7 +118,8 @@ class Misfits:
         kept = {version_id(task) for task, _, _ in self._known.values()}
         self.versions = {id_: version for id_, version in self.versions.items() if id_ in kept}
         # All that why_unfit() reads, beside what a task needs.
-        grounds = state.nodes, dict(view.connections), dict(view.hosts), view.runs_on
+        nodes = state.nodes, rebooting_node(state)
+        grounds = nodes, dict(view.connections), dict(view.hosts), view.runs_on
         if grounds != self._grounds:
             self._known = {}
         self._grounds, self._networks = grounds, state.networks
@@ -607,6 +614,22 @@ class Room(_Placer):
             loads = map(self._loads.get, nodes)
             self._fits[key] = any(self._takes(load, like) for load in loads if load)
         return self._fits[key]
+
+    def surplus(self, tasks: Sequence[Task]) -> Iterator[Task]:
+        """Those of one service's *tasks* that another node has room for, and would spread better.
+
+        The last move first.
+        """
+        if (version := self._version_of(tasks[-1])) is None:
+            return
+        pool, nodes = self._pool_for(version), [task.node for task in tasks]
+        beyond, counts = list(pool.beyond_share(nodes, len(nodes))), Counter(nodes)
+        able = (one for one in pool.able if beyond and not is_ailing(self._view, one))
+        targets = sorted((one for one in able if self.fits(tasks[-1], one)), key=counts.__getitem__)
+        for index in sorted(beyond, reverse=True):
+            after = ([*nodes[:index], *nodes[index + 1 :], target] for target in targets)
+            if any(len(list(pool.beyond_share(one, len(one)))) < len(beyond) for one in after):
+                yield tasks[index]
 
     def fits_instead(self, like: Task, old: Task) -> bool:
         """Whether the room of *old* is enough for one *like* this, and no other service gets it."""

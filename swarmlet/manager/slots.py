@@ -11,6 +11,7 @@ from swarmlet.manager.decisions import (
     NewTask,
     SetDesired,
 )
+from swarmlet.manager.hostconflicts import rebooting_node
 from swarmlet.manager.losthosts import is_halted
 from swarmlet.manager.updateorder import order_of
 from swarmlet.manager.updater import UNDER_WAY, missed_update
@@ -23,6 +24,7 @@ from swarmlet.model import (
     RestartCondition,
     RestartPolicy,
     Service,
+    Table,
     Task,
     TaskState,
     UpdateOrder,
@@ -83,7 +85,10 @@ def fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Decis
         good.sort(key=view.preference)
         updating = service.update is not None and service.update.phase in UNDER_WAY
         versions = {task.spec_version for task in good}
-        if len(versions) == 1 or not updating:  # else the update decides
+        if len(versions) == 1 and _is_evicting(view, service, good):
+            if view.is_seen_ready(newest := max(good, key=lambda task: task.created_at)):
+                decisions.extend(retire((t for t in good if t is not newest), Desired.SHUTDOWN))
+        elif len(versions) == 1 or not updating:  # else the update decides
             decisions.extend(retire(good[1:], Desired.SHUTDOWN))
     if good:
         if view.is_seen_ready(good[0]):
@@ -113,6 +118,13 @@ def fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Decis
         return decisions
     decisions.add(_start_again(view, service, tasks, new))
     return decisions
+
+
+def _is_evicting(view: View, service: Service, tasks: list[Task]) -> bool:
+    """Whether the newest of a slot's *tasks* is to take the place of the others (evictions.py)."""
+    row = view.state.find(Table.REBALANCE, service.id)
+    node = rebooting_node(view.state)
+    return bool((row and row.is_active) or (node and any(task.node == node for task in tasks)))
 
 
 def _failed_successors(

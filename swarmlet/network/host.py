@@ -30,6 +30,7 @@ from swarmlet.cluster.session import HeldPort, HostView
 from swarmlet.cluster.session import HostPrefix as SurroundingView
 from swarmlet.engine.cdifiles import read_registry
 from swarmlet.engine.host import disk_fault, emulated, low_resources
+from swarmlet.files.bootid import boot_id
 from swarmlet.files.trees import remove_all
 from swarmlet.model.subnets import OF_BRIDGE
 from swarmlet.network.interfaces import is_lost
@@ -42,6 +43,9 @@ from swarmlet.util.unusable import UnusableTemplate
 from swarmlet.util.waiting import Notifier, sleep_about
 
 logger = logging.getLogger(__name__)
+
+#: Debian's packages make this file when an update takes effect only after a reboot.
+REBOOT_REQUIRED = Path("/run/reboot-required")
 
 # Which ports belong to programs of this host, after several looks.
 #
@@ -185,6 +189,7 @@ class HostObserver:
         self._advertised = advertised  # "" outside of a swarm
         self._disk_fault = ""
         self._low = False, False  # the disk, and the memory
+        self._boot = "", False  # its ID, and whether the operating system asks for another
         self.own_sockets = own
         self._yielding: frozenset[Listener] = frozenset()
         self._memory = Memory()
@@ -272,6 +277,7 @@ class HostObserver:
         self._low = low_resources(self._state_dir, self._low)
         self._devices = read_registry().names
         self._emulates = emulated()
+        self._boot = boot_id(), REBOOT_REQUIRED.exists()
         self._reserved = tuple(runs(self.read_reserved()))
 
     async def look(self) -> HostView:
@@ -407,6 +413,8 @@ class HostObserver:
             is_log_short=self.is_log_short(),
             is_disk_low=self._low[0],
             is_memory_low=self._low[1],
+            boot_id=self._boot[0],
+            needs_reboot=self._boot[1],
         )
         if view != self.view:
             self.view = view

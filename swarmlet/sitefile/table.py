@@ -332,6 +332,8 @@ SCHEDULE = (
 MAINTENANCE = (
     Setting("window", "", TEXT, "The times of day between which rollouts start: 02:00-04:00."),
     Setting("time_zone", "", TEXT, "Of the window, such as Europe/Berlin (default: the leader's)."),
+    Setting("reboot", "", SWITCH, "Within it, reboot the nodes that have /run/reboot-required."),
+    Setting("rebalance", "", SWITCH, "Within it, spread the tasks of services evenly again."),
 )
 #: The sections of the file. `alerts` has such settings under each name, and `floating_ips` none.
 SECTIONS: Mapping[str, tuple[Setting, ...]] = {

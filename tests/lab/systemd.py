@@ -11,8 +11,11 @@ from __future__ import annotations
 
 import contextlib
 import shlex
+import uuid
 from dataclasses import dataclass
 from pathlib import Path
+
+import trio
 
 from swarmlet.setup.netmanagers import DROP_INS
 from tests.lab import kernel
@@ -21,6 +24,7 @@ from tests.lab.network import MARK
 from tests.lab.waiting import eventually
 
 PROGRAM = Path("/lib/systemd/systemd")
+REBOOT = ".reboot"
 CGROUPS = Path("/sys/fs/cgroup")
 #: What a new cpuset needs before a process can join it (cgroup v1, cpusets(7)).
 CPUSET = ("cpuset.cpus", "cpuset.mems")
@@ -52,11 +56,20 @@ async def boot(host: Host, root: Path | None = None) -> Systemd:
     """Start systemd in *host* and wait until it answers. It ends with the host.
 
     With *root* it is the systemd of that root file system, and has a cgroup namespace of its own.
+    Its processes see a new boot ID. `systemctl reboot` only stops its units: see wait_for_reboot().
     """
     units = host.folder / "units"
     units.mkdir(exist_ok=True)
     for name in ("multi-user.target", "sysinit.target", "basic.target", "shutdown.target"):
         (units / name).write_text(f"[Unit]\nDescription=a {name} for the lab\n")
+    (units / "reboot.target").write_text(
+        "[Unit]\nDefaultDependencies=no\nAllowIsolate=yes\nRequires=lab-reboot.service\n"
+    )
+    (units / "lab-reboot.service").write_text(
+        "[Unit]\nDefaultDependencies=no\nRequires=shutdown.target\nAfter=shutdown.target\n"
+        f"[Service]\nType=oneshot\nExecStart=/bin/touch /etc/systemd/system/{REBOOT}\n"
+    )
+    (units / ".boot_id").write_text(f"{uuid.uuid4()}\n")
     # A lab that is made inside *root* may get this one's number, and must find no trace of it.
     aside = "/run/proc" if root else shlex.quote(str(host.folder / "proc"))
     own = f"env -u {MARK} unshare --cgroup" if root else ""
@@ -71,6 +84,7 @@ async def boot(host: Host, root: Path | None = None) -> Systemd:
     mkdir -p {aside} && mount -t proc proc {aside}
     mount --bind /proc/sys /proc/sys
     mount --bind /proc/sys/net /proc/sys/net
+    mount --bind /etc/systemd/system/.boot_id /proc/sys/kernel/random/boot_id
     mount -o remount,ro,bind /proc/sys
     {"; ".join(f"mount --mkdir -t tmpfs -o mode=755 tmpfs {folder}" for folder in written)}
     exec {own} {PROGRAM} --system --unit=multi-user.target --show-status=no {ALLOW_CGROUP_V1}
@@ -90,6 +104,15 @@ async def boot(host: Host, root: Path | None = None) -> Systemd:
 
     await eventually(has_booted)
     return systemd
+
+
+async def wait_for_reboot(host: Host) -> None:
+    """Once `systemctl reboot` has stopped the units, reset *host*. The caller boots systemd."""
+    asked = host.folder / "units" / REBOOT
+    while not asked.exists():  # noqa: ASYNC110 (another process makes it)
+        await trio.sleep(0.1)
+    asked.unlink()
+    await host.reboot()
 
 
 def join_group(group: str) -> str:

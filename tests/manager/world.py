@@ -12,7 +12,15 @@ from typing import Any
 
 from swarmlet.cluster.session import HostView, Report
 from swarmlet.cluster.state import SCHEMA, Applied, Change, ClusterState, Draft, apply
-from swarmlet.manager import bindings, kinds, orchestrator, reaper, replication, scheduler
+from swarmlet.manager import (
+    bindings,
+    evictions,
+    kinds,
+    orchestrator,
+    reaper,
+    replication,
+    scheduler,
+)
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.changes import changes_of, delete_service, new_id, put_spec
 from swarmlet.manager.decisions import Decision, Decisions, at_once, straight
@@ -246,7 +254,7 @@ class World:
     def look(self) -> None:
         """Let every loop look once."""
         view = self.view
-        loops = self.bind, self.reap, self.reconcile, self.replicate, self._schedule
+        loops = self.bind, self.reap, self.reconcile, self.evict, self.replicate, self._schedule
         for loop in (*loops, scheduler.connect_nodes):
             if decisions := loop(view):  # mostly there are none, and a view costs more than a loop
                 self._enact(decisions)
@@ -260,6 +268,9 @@ class World:
 
     def reconcile(self, view: View) -> Decisions:
         return at_once(orchestrator.reconcile_in_steps(view, straight, self.task_index))
+
+    def evict(self, view: View) -> Decisions:
+        return evictions.reconcile(view, straight, self.task_index)
 
     def replicate(self, view: View) -> Decisions:
         steps = replication.reconcile(view, straight, self.task_index, lambda: new_id(self.rng))

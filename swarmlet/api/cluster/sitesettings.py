@@ -167,7 +167,8 @@ class _Application:
         if "backups" in self.changes:
             await backupschedule.store(call, self._schedule)
         if "maintenance" in self.changes:
-            record |= wanted["maintenance"] or {"window": "", "time_zone": ""}
+            off = {one.key: one.usual for one in SECTIONS["maintenance"]}
+            record |= wanted["maintenance"] or off
         if self._rows or self._removed or record:
             await call.control.change(partial(self._write, record))
 

@@ -49,6 +49,11 @@ async def survey(own: LocalNode, view: View) -> list[Host]:
     return upgrades.in_order(hosts)
 
 
+def hosts_of(own: LocalNode, view: View) -> list[Host]:
+    """Return all nodes as the leader knows them, without asking any."""
+    return upgrades.in_order([_host(own, view, node) for node in view.state.nodes.values()])
+
+
 def _host(own: LocalNode, view: View, node: Node) -> Host:
     leader, state = own.status.node_id, node_state(node, view)
     is_manager, is_healthy = node.role is Role.MANAGER, state == "ready"

@@ -88,6 +88,7 @@ def assess(site: Site) -> list[Condition]:
             found += drift_conditions(view.state)
         found += _networks(view)
         found += _upgrade(view)
+        found += _reboots(view)
         found += fleet_conditions(view, site.fleet) if site.fleet else ()
     found += _floating_ips(site)
     found += _alerts(site)
@@ -239,6 +240,22 @@ def _upgrade(view: View) -> Iterator[Condition]:
         elif one.phase in (UpgradePhase.UPGRADING, UpgradePhase.ROLLING_BACK):
             summary = f"{title} is {'under way' if one.phase == 'upgrading' else one.phase}"
             yield Condition("upgrade", "", NOTE, summary, "one daemon restarts at a time", command)
+
+
+def _reboots(view: View) -> Iterator[Condition]:
+    command = "swarmlet node reboot"
+    for one in view.state.rows(Table.REBOOT).values():
+        if one.halted:
+            summary = "a rolling reboot is halted"
+            yield Condition("reboot-halted", "", WARNING, summary, one.halted, command)
+        elif one.is_active:
+            summary, cause = "a rolling reboot is under way", "one host is away at a time"
+            yield Condition("reboot", "", NOTE, summary, cause, command)
+    asking = (id_ for id_, host in view.hosts.items() if host.needs_reboot and view.is_up(id_))
+    if names := sorted(node_name(view.state.nodes[id_], id_) for id_ in asking):
+        summary = f"an update of the operating system needs a reboot of {', '.join(names)}"
+        cause = "/run/reboot-required exists there"
+        yield Condition("reboot-required", "", NOTE, summary, cause, f"{command} --required")
 
 
 def _proxies(site: Site) -> Iterator[Condition]:

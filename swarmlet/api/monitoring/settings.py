@@ -36,7 +36,7 @@ def current_settings(state: ClusterState) -> Settings:
     }
     schedule = state.find(Table.BACKUP_SCHEDULE, backups.SCHEDULE_ID)
     settings["backups"] = _backups(schedule) if schedule else False
-    window = {"window": row.window, "time_zone": row.time_zone}
+    window = {one.key: getattr(row, one.key) for one in SECTIONS["maintenance"]}
     return settings | {"maintenance": window if row.window else False}
 
 
