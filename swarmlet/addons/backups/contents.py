@@ -15,6 +15,8 @@ from swarmlet.model.backups import bound_directory
 from swarmlet.util import errorcodes
 
 REPLICATED = "/swarmlet/replicated-volumes"
+#: In the name of a replicated volume while it is being filled.
+UNFINISHED = ".restoring-"
 
 
 class Occupied(BackupError):
@@ -158,7 +160,7 @@ def restore_replicated_volume(client: Client, restic: Restic, volume: Volume, na
     if name in local_volumes(client) and known.get(name) != "unavailable":
         _fill(client, restic, volume, f"/swarmlet/volumes/{name}/archive")
         return
-    copy = f"{name[:150]}.restoring-{secrets.token_hex(4)}"
+    copy = f"{name[:150]}{UNFINISHED}{secrets.token_hex(4)}"
     body = {"Name": copy, "Labels": volume.labels, "DriverOpts": volume.options}
     client.post("/volumes/create", body)
     try:

@@ -13,6 +13,8 @@ from typing import Any
 from swarmlet.addons.backups import catalog, takeover
 from swarmlet.addons.backups.catalog import Manifest, Volume
 from swarmlet.addons.backups.contents import (
+    REPLICATED,
+    UNFINISHED,
     Occupied,
     local_volumes,
     remove_volumes,
@@ -47,6 +49,8 @@ class SiteRestore:
         self._rehearses = query.get("mode") == REHEARSE
         self._excluded: list[str] = []
         self._here: set[tuple[str, str]] = set()  # by the node that had it, and the name
+        self._before: set[str] = set()  # the volumes that this host had
+        self._restored: set[str] = set()  # replicated volumes, by an earlier process
         self.missing: list[str] = []
 
     def check(self) -> None:
@@ -56,13 +60,19 @@ class SiteRestore:
         self._excluded = self._send_state(check=True)["Excluded"]
 
     def run(self, *, replace_nodes: bool) -> None:
-        """Make this host the manifest's manager. No service exists until the files are whole."""
+        self.restore_host(lambda _: None)
+        self.finish(replace_nodes=replace_nodes)
+
+    def restore_host(self, keep: Callable[[dict[str, Any]], None]) -> None:
+        """Make this host the manifest's manager. No service exists until the files are whole.
+
+        Just before that, *keep* gets what resume() needs.
+        """
         client, manifest = self._client, self._manifest
-        before, snapshots = local_volumes(client), self._restic.snapshots()
-        chosen, left = catalog.volumes_for_host(manifest)
-        replicated = [one for one in manifest.volumes if not one.node]
+        before = self._before = local_volumes(client)
+        snapshots, (chosen, left) = self._restic.snapshots(), catalog.volumes_for_host(manifest)
         if self._rehearses:  # as plain volumes, and so with stand-ins for those on file servers
-            chosen += replicated
+            chosen += [one for one in manifest.volumes if not one.node]
             if taken := sorted(before & {one.name for one in manifest.volumes}):
                 raise BackupError(
                     f"this host has a volume {taken[0]} already, to which the rehearsal would "
@@ -74,13 +84,13 @@ class SiteRestore:
                     f"volume {one.name} is not in this backup, and its service would start without "
                     "data; choose another backup with --id, or create that volume first"
                 )
-        directories, others = catalog.volumes_for_host(
-            replace(manifest, volumes=manifest.directories)
-        )
+        directories, _ = catalog.volumes_for_host(replace(manifest, volumes=manifest.directories))
         cluster = next(it.value("cluster") for it in snapshots if it.value("run") == manifest.run)
         try:
             for one in *chosen, *directories:
                 self._restore(one)
+            volumes = {"Here": sorted(self._here), "Before": sorted(before)}
+            keep(volumes | {"Excluded": self._excluded, "Missing": list(self.missing)})
             self._send_state(
                 pause=True,
                 after=takeover.newest_mark(snapshots, cluster),
@@ -92,11 +102,27 @@ class SiteRestore:
                 if _is_in_no_swarm(client):  # so that the command can be repeated
                     remove_volumes(client, {one.name for one in chosen} - before)
             raise
+
+    def resume(self, kept: Mapping[str, Any]) -> None:
+        """In place of restore_host(), if finish() was cut off."""
+        self._here, self._before = {(node, name) for node, name in kept["Here"]}, {*kept["Before"]}
+        self._excluded, self.missing = kept["Excluded"], list(kept["Missing"])
+        known = {one["Name"]: one["Status"]["Health"] for one in self._client.get(REPLICATED)}
+        remove_volumes(self._client, [name for name in known if UNFINISHED in name])
+        if len(self._client.get("/nodes")) == 1:
+            self._restored = {name for name, health in known.items() if health != "unavailable"}
+
+    def finish(self, *, replace_nodes: bool) -> None:
+        """Do what needs the restored swarm."""
+        manifest, before = self._manifest, self._before
+        _, left = catalog.volumes_for_host(manifest)
+        _, others = catalog.volumes_for_host(replace(manifest, volumes=manifest.directories))
         if not self._rehearses:
             self._leave_mark()
             if replace_nodes:
                 self._replace_nodes()
-            self._restore_replicated(replicated)
+            replicated = (one for one in manifest.volumes if not one.node)
+            self._restore_replicated(one for one in replicated if one.name not in self._restored)
         for one in *left, *others:
             why = "another one has its name" if one.run else "it is not in the backup"
             # Where its node may return, the service's replica waits for it and is reported.
