@@ -344,6 +344,7 @@ class InitRequest:
     availability: Availability = Availability.ACTIVE
     spec: ClusterSpec = DEFAULT_SPEC
     recovers: bool = False  # a manager of a swarm goes on alone with it
+    name: str = ""  # of the node
 
     @property
     def pools(self) -> tuple[str, ...]:
@@ -364,6 +365,7 @@ class JoinRequest:
     availability: Availability = Availability.ACTIVE
     witness: bool = False
     replace: str = ""  # a node that is down, whose place this one takes
+    name: str = ""  # of the node; "": its host's
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -256,7 +256,7 @@ def update(
 
     swarmlet fleet update --label-add ring=canary --env-file shop07.env shop07
     """
-    variables = (_read_variables(env_file) if env_file else {}) | dict(env_add)
+    variables = (read_env_file(env_file) if env_file else {}) | dict(env_add)
     changes = {"variables": (variables, env_rm), "labels": (dict(added), removed)}
     if not any(map(any, changes.values())):
         raise Misuse("give a label or a variable to add or remove")
@@ -294,7 +294,7 @@ def _await_orders(app: App, site: str) -> None:
         raise Failure("\n".join(failed))
 
 
-def _read_variables(file: IO[bytes]) -> dict[str, str]:
+def read_env_file(file: IO[bytes]) -> dict[str, str]:
     """As Compose reads `.env`."""
     try:
         return dict(read_variables(decode(file.read(1 << 20)), {}, {}, progress, lambda *_: None))

@@ -201,6 +201,8 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "init": ("fleet:init", "Make this swarm a hub"),
             "token": ("fleet:token", "Print a token with which sites join"),
             "join": ("fleet:join", "Make this swarm a site"),
+            "provision": ("fleet_machine:provision", "Write the file for blank machines' images"),
+            "machine": ("fleet_machine:machine", "List and approve blank machines"),
             "ls": ("fleet:ls", "List the sites, with their verdicts"),
             "inspect": ("fleet:inspect", "Show sites and their last reports"),
             "configure": ("fleet_configure:configure", "Roll a site file out to sites, in waves"),

@@ -170,7 +170,7 @@ class Membership:
     data_address: str = ""  # as in NodeFacts
     card: str = ""
     data_card: str = ""  # the host's own address, where a router forwards *data_address* to it
-    name: str = ""  # of the node that it has replaced; it counts in place of the host's own
+    name: str = ""  # given to it, or of the node that it has replaced; "": the host's own
 
     def underlay(self, address: str) -> str:
         """The address that networks are told for the node at *address*."""

@@ -30,6 +30,7 @@ from swarmlet.api.backend import (
 )
 from swarmlet.api.server import client_context, make_router, serve_tcp
 from swarmlet.daemon import hostshutdown
+from swarmlet.daemon.blankmachine import enroll_if_asked
 from swarmlet.daemon.config import Settings, address_alone, parse_address, was_in_cluster
 from swarmlet.daemon.events import EventBus, TaskEvents
 from swarmlet.daemon.imagegc import collect_images, images_of_tasks
@@ -232,6 +233,7 @@ class Daemon:
                 work.start_soon(keep_up, self.usage_history.run, str(settings.state_dir))
                 work.start_soon(keep_up, self._serve_users)
                 work.start_soon(keep_up, self._serve_ingress)
+                work.start_soon(keep_up, enroll_if_asked, settings, lambda: self.status.in_swarm)
                 if settings.listen_metrics:
                     where = settings.listen_metrics, settings.metrics_token_file
                     work.start_soon(keep_up, serve_metrics, *where, self._respond)

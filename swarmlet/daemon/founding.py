@@ -13,7 +13,7 @@ import trio
 from raft.replica import Replica
 from swarmlet.api.backend import InitRequest
 from swarmlet.daemon.config import RAFT_FOLDER, Membership, Settings
-from swarmlet.daemon.joining import adopt_identity, find_data_path, find_reach
+from swarmlet.daemon.joining import adopt_identity, find_data_path, find_reach, storable_name
 from swarmlet.daemon.logkeys import keys_for_raft
 from swarmlet.daemon.raftlog import cluster_bytes
 from swarmlet.identity import (
@@ -51,6 +51,7 @@ async def found_cluster(
 ) -> tuple[Membership, Credentials, Founding]:
     """Make a cluster's CA, and the identity and the log of its first manager."""
     check_cluster(request.spec)
+    name = storable_name(request.name)
     spec = settle_gossip(request.spec, ClusterSpec(), read_settings)
     reach = await find_reach(settings, request.listen, request.advertise, None)
     data_address, data_card = await find_data_path(request.data_path, request.listen, reach)
@@ -86,6 +87,7 @@ async def found_cluster(
         settings=settings.where,
         data_address=data_address,
         data_card=data_card,
+        name=name,
         **asdict(reach),
     )
     return membership, credentials, founding

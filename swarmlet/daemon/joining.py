@@ -62,6 +62,7 @@ from swarmlet.transport import ConnectFailed, EnrolmentRefused, enrol
 from swarmlet.transport.enrolment import BehindRotation, Unanswered
 from swarmlet.transport.errors import TurnedAway
 from swarmlet.upgrade.layout import usable_level
+lazy from swarmlet.manager.levels import RELEASE_1_1
 
 logger = logging.getLogger(__name__)
 
@@ -76,6 +77,13 @@ def open_journal(state_dir: Path, vault: Vault) -> Journal:
     """The node's journal, which only the node's own identity opens."""
     key = derive_key(vault.storage_key(), JOURNAL_KEY_PURPOSE)
     return Journal(state_dir / JOURNAL, Seal(key), vault.machine_seal())
+
+
+def storable_name(name: str) -> str:
+    """Raises BadRequest while this host may go back to a release that cannot read it."""
+    if name and usable_level(SCHEMA) < RELEASE_1_1:
+        raise BadRequest("a node gets a name of its own only when its upgrade is finalized")
+    return name
 
 
 async def join_cluster(
@@ -99,7 +107,7 @@ async def join_cluster(
     vault.begin()
     key = await trio.to_thread.run_sync(vault.pending_key)
     facts = JoinFacts(
-        name=settings.host_name,
+        name=storable_name(request.name) or settings.host_name,
         address=format_address((reach.advertise, reach.port)),
         version=VERSION,
         facts={
@@ -126,7 +134,7 @@ async def join_cluster(
         settings=settings.where,
         data_address=data_address,
         data_card=data_card,
-        name=issued.name,
+        name=issued.name or request.name,
         **asdict(reach),
     )
     await trio.to_thread.run_sync(membership.store, settings.state_dir)

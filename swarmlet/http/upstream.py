@@ -14,7 +14,7 @@ import h11
 import trio
 
 from swarmlet.fields.jsontext import parse_json
-from swarmlet.http.exchange import Body, Headers, RawStream, values_of
+from swarmlet.http.exchange import Body, Headers, RawStream, as_json, values_of
 from swarmlet.util.httpstream import FAULTS, ClientStream, read_headers, write_headers
 from swarmlet.util.records import dataclass
 
@@ -189,15 +189,18 @@ def _breaking() -> Iterator[None]:
         raise Broken(f"the stream broke: {exc}") from exc
 
 
-async def fetch(stream: trio.abc.Stream, target: str, *, bytes_max: int) -> tuple[int, Any]:
-    """Ask for *target*, and return the status and the document that came; closes *stream*.
+async def fetch(
+    stream: trio.abc.Stream, target: str, *, bytes_max: int, post: Any = None
+) -> tuple[int, Any]:
+    """GET *target*, or *post* a document to it. Return the status and the answer; closes *stream*.
 
     Raises:
         Broken: no whole answer came. Unusable, if it is not JSON or longer than *bytes_max*.
     """
     upstream = Upstream(stream)
     try:
-        head = await upstream.request("GET", target)
+        body = None if post is None else Body.of(as_json(post))
+        head = await upstream.request("POST" if body else "GET", target, body=body)
         text = bytearray()
         while chunk := await upstream.receive():
             text += chunk

@@ -141,6 +141,11 @@ class Token:
     expires_at: int
     signature: bytes = field(repr=False)
 
+    @property
+    def id(self) -> str:
+        """That of its record, if it has one."""
+        return hashlib.sha256(self.signature + self.expires_at.to_bytes(5)).hexdigest()[:32]
+
     def text(self) -> str:
         data = bytes.fromhex(self.fingerprint) + self.signature + self.expires_at.to_bytes(5)
         data += ",".join(self.addresses).encode()
@@ -198,6 +203,7 @@ def read_report_untrusted(document: Any) -> dict[str, Any]:
         else _read_stack(settings),
         "TakesSettings": fields.flag("TakesSettings"),  # a site that runs 1.0.0 does not
         "Drift": _plain(fields.text("Drift"), MESSAGE_CHARACTERS_MAX),
+        "Gateway": _plain(fields.text("Gateway"), 64),
         "LastBackup": _time(fields.text("LastBackup")),
         "Missing": sorted(
             {"backups", "alerts"}.intersection(fields.texts("Missing")), reverse=True

@@ -2,6 +2,7 @@
 
 hub|site SOCKET FOLDER SETTINGS   runs until stopped; the daemon restarts it for other SETTINGS
 forward LISTEN LEADER             likewise
+machine SOCKET FOLDER FILE...     on a blank machine, until it is a node
 ask                               reads {"Credentials", "Request", "Seconds"}, writes the answer
 """
 
@@ -17,15 +18,20 @@ import trio
 
 from swarmlet.client.sync import ClientError
 from swarmlet.util.waiting import run_program
-lazy from swarmlet.addons.fleet import greeting, hub, listening, site
+lazy from swarmlet.addons.fleet import greeting, hub, listening, machine, site
 lazy from swarmlet.client.asyncclient import Daemon
 
 RETRY_SECONDS = 1.0
+#: The daemon stops a process whose work is done within this time. It restarts one that exits.
+STOP_SECONDS = 30.0
 
 
 async def main(program: str, *arguments: str) -> None:
     if program == "forward":
         await listening.forward(*arguments)
+    elif program == "machine":
+        await machine.BlankMachine(Path(arguments[0]), Path(arguments[1]), arguments[2:]).run()
+        await trio.sleep(STOP_SECONDS)
     elif program == "ask":
         json.dump(await _ask(json.load(sys.stdin)), sys.stdout)
     else:

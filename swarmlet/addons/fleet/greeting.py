@@ -6,6 +6,7 @@
     {"Action": "images"}, likewise, from a rehearsal           {}, and then HTTP/2 for blobs alone
     {"Action": "probe"}, likewise, before a take-over          {"Alive", "Takeover"}
     {"Action": "escrow", "Key" or "Access"}, likewise          {}
+    {"Action": "enroll" or "package"}, from a blank machine    see machines.py
 
 A restored site adds its "Takeover", and the hub refuses any copy of the site with a lower one.
 A refusal is {"Error"}. A message is JSON after its length in four bytes. So are reports and orders.

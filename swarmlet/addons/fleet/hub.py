@@ -1,6 +1,7 @@
 """Accepts the links of sites, and keeps what they report. It serves the daemon at a Unix socket:
 
 GET /state                  {"Error", "Uptime", "Sites"}; Site.state() says what a site has
+GET /machines               {"Machines"}: the blank machines that are connected
 POST /sites/NAME            upgrades to a connection to that site's API, for ?user= with ?role=
 """
 
@@ -16,7 +17,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.addons.fleet import greeting
+from swarmlet.addons.fleet import greeting, machines
 from swarmlet.addons.fleet.incidents import report_problems
 from swarmlet.addons.fleet.listening import Listener
 from swarmlet.addons.fleet.multiplexer import Channel, Multiplexer
@@ -58,6 +59,7 @@ REPORT_SECONDS = RETRY_SECONDS = 1.0
 KEY_SECONDS = 5.0
 #: For a site to show that it is alive. A dead one's link is noticed only much later.
 PROBE_SECONDS, PROBE_LOOK_SECONDS = 8.0, 0.1
+WATCHED = "fleet_site", "rollout", "enrollment_file", "fleet_machine"
 
 
 @dataclass(slots=True)
@@ -117,6 +119,7 @@ class Hub:
         self._strangers: dict[trio.CancelScope, None] = {}
         self._loading = trio.Lock()
         self._asking = trio.CapacityLimiter(4)  # strangers must not keep the daemon busy
+        self._machines = machines.Machines(daemon, credentials["Key"], self._load_sites)
         self._keep(credentials)
 
     async def run(self, folder: Path) -> None:
@@ -136,9 +139,7 @@ class Hub:
         cursor = ""
         while True:
             try:
-                found = await self._daemon.ask(
-                    "GET", "/swarmlet/watch", kind=("fleet_site", "rollout"), since=cursor
-                )
+                found = await self._daemon.ask("GET", "/swarmlet/watch", kind=WATCHED, since=cursor)
                 if found["Cursor"] != cursor:
                     await self._load_sites()
                     await self._orders.load()
@@ -152,6 +153,7 @@ class Hub:
             self._keep(await self._daemon.ask("GET", "/swarmlet/fleet/credentials"))
 
     def _keep(self, credentials: dict[str, Any]) -> None:
+        self._machines.keep(credentials)
         names, takeovers = credentials["Sites"], credentials.get("Takeovers", {})
         for key in self._sites.keys() - names.keys():
             gone = self._sites.pop(key)
@@ -183,6 +185,8 @@ class Hub:
         """Answer the greeting. Return what serves the connection, if it goes on."""
         request = await greeting.receive(stream)
         action, key = request.pop("Action", None), fingerprint(stream.peer_certificate() or b"")
+        if action in machines.ACTIONS:
+            return await self._machines.greet(stream, action, request)
         site, takeover = self._sites.get(key), request.pop("Takeover", 0)
         answer: dict[str, Any] = {}
         try:
@@ -297,6 +301,10 @@ class Hub:
         if request.path == "/state":
             sites, uptime = self._states(), trio.current_time() - self._started_at
             return json_response({"Error": self._listener.error, "Uptime": uptime, "Sites": sites})
+        if request.path == "/machines":
+            reports = {name: one["Report"] or {} for name, one in self._states().items()}
+            gateways = {name: report.get("Gateway", "") for name, report in reports.items()}
+            return json_response({"Machines": self._machines.states(gateways)})
         name = request.path.removeprefix("/sites/")
         site = next((one for one in self._sites.values() if one.name == name), None)
         if site is None or (link := site.best_link()) is None:

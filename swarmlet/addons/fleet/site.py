@@ -17,7 +17,7 @@ from typing import Any
 import trio
 
 from swarmlet import VERSION
-from swarmlet.addons.fleet import escrow, greeting, images
+from swarmlet.addons.fleet import escrow, greeting, hardware, images
 from swarmlet.addons.fleet.multiplexer import Channel, Multiplexer
 from swarmlet.addons.fleet.settings import Settings
 from swarmlet.addons.fleet.stacks import Stacks
@@ -68,7 +68,7 @@ class Agent:
         self._is_rehearsal = bool(credentials.get("Rehearsal"))
         self._is_restored = self._is_rehearsal or bool(credentials.get("Takeover"))
         self._original_until = 0.0
-        self._error = "it is connecting"
+        self._error, self._gateway = "it is connecting", ""
         self._stacks = Stacks(daemon, credentials["Name"])
         self._upgrade = Upgrade(daemon)
         self._offer, self._offered = trio.open_memory_channel[tuple[Channel, trio.Event]](0)
@@ -208,5 +208,6 @@ class Agent:
         own = {"Version": VERSION, "ViewOnly": self._view_only, "Stacks": stacks}
         drift = (one["Cause"] for one in status["Conditions"] if one["ID"] == SETTINGS_DRIFT)
         own |= {"Upgrade": upgrade, "Settings": settings, "TakesSettings": True}
-        own["Drift"] = next(drift, "")
+        self._gateway = hardware.gateway() or self._gateway  # the kernel forgets it now and then
+        own |= {"Drift": next(drift, ""), "Gateway": self._gateway}
         return read_report_untrusted(status | (status.get("Overview") or {}) | own)

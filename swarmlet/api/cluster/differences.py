@@ -23,7 +23,9 @@ from swarmlet.model import (
     Cluster,
     Config,
     Difference,
+    EnrollmentFile,
     Fleet,
+    FleetMachine,
     FleetSite,
     FleetToken,
     FloatingIp,
@@ -49,6 +51,7 @@ from swarmlet.model.fleet import SOURCE, parse_order_id
 from swarmlet.model.proxies import write_proxy
 from swarmlet.model.users import Caller, Via
 from swarmlet.util.records import dataclass
+lazy from swarmlet.model import enrollment
 
 #: Differences of one entry, and the characters of a field's path or value.
 DIFFERENCES_MAX: Final = 24
@@ -124,6 +127,13 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
         case FleetToken():
             limits = {"Site": row.site, "Labels": dict(row.labels), "Uses": row.uses_max or None}
             return row.short_id, limits | {"ExpiresAt": timestamp(row.expires_at)}
+        case EnrollmentFile():
+            until = timestamp(row.expires_at) if row.expires_at else ""
+            becomes = enrollment.describe(row.approval) if row.approval else ""
+            return row.id[:8], {"Becomes": becomes, "ExpiresAt": until}
+        case FleetMachine():
+            done = "done" if row.done_at else "approved"
+            return row.code, {"Becomes": enrollment.describe(row.approval), "State": done}
         case Rollout():
             skipped = sorted(site for site, at in row.reverted.items() if at <= row.serial)
             settings = {"Revision": row.number, "Phase": str(row.phase), "Reason": row.message}
@@ -187,7 +197,9 @@ def _has_run_out(old: object, caller: Caller, now: float) -> bool:
     """Whether a token was deleted because it is used up or has expired."""
     if isinstance(old, Invitation):
         return caller.via is Via.ANONYMOUS or old.expires_at <= now
-    return isinstance(old, FleetToken)
+    if isinstance(old, EnrollmentFile):
+        return 0 < old.expires_at < now
+    return isinstance(old, FleetToken) or (isinstance(old, FleetMachine) and bool(old.done_at))
 
 
 def _verb(old: object, new: object) -> str:

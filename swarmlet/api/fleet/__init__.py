@@ -3,6 +3,8 @@
     routes.py         founding, joining and leaving a fleet; the labels and variables of sites
     sites.py          the list of sites, and their incidents; manager/incidents.py has the rules
     tokens.py         join tokens; admits and removes sites
+    machines.py       enrollment files and blank machines; manager/approvals.py has the rules
+    machineorders.py  what an approved machine is to do next
     recoverykeys.py   the keys that open the sealed managers of sites
     tunnels.py        the API of a site, through the hub
     deployments.py    the stacks that the hub gives to its sites; manager/rollouts.py has the rules

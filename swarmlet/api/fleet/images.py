@@ -68,8 +68,13 @@ async def _revision_with(call: Call, name: str, blob: Digest) -> FleetRevision:
 
 
 async def serve_blob(call: Call) -> Answer:
-    digest, offset = Digest(call.params["digest"]), call.request.query.number("offset", 0)
-    bandwidth = (await _revision_with(call, call.params["name"], digest)).bandwidth
+    digest = Digest(call.params["digest"])
+    revision = await _revision_with(call, call.params["name"], digest)
+    return send_blob(call, digest, revision.bandwidth)
+
+
+def send_blob(call: Call, digest: Digest, bandwidth: int = 0) -> Answer:
+    offset = call.request.query.number("offset", 0)
 
     async def produce(send: Send) -> None:
         """The first line has the blob's size, and the offset from which it follows."""

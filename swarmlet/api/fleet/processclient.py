@@ -26,14 +26,12 @@ async def connect(node: LocalNode) -> trio.SocketStream:
     return await trio.open_unix_socket(node.supervisor.run_dir / FOLDER / PROCESS_SOCKET)
 
 
-async def state(node: LocalNode) -> dict[str, Any]:
-    """Return "Error", and on a hub "Sites"."""
+async def state(node: LocalNode, path: str = "/state") -> dict[str, Any]:
+    """Return "Error", and on a hub "Sites"; for /machines, "Machines"."""
     with trio.move_on_after(STATE_SECONDS):
         while True:
             with suppress(OSError, Broken):
-                return dict(
-                    (await fetch(await connect(node), "/state", bytes_max=STATE_BYTES_MAX))[1]
-                )
+                return dict((await fetch(await connect(node), path, bytes_max=STATE_BYTES_MAX))[1])
             await trio.sleep(RETRY_SECONDS)
     return {"Error": NOT_RUNNING}
 

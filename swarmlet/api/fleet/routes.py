@@ -19,6 +19,7 @@ from dataclasses import replace
 from swarmlet.api.fleet import (
     deployments,
     images,
+    machines,
     processclient,
     recoverykeys,
     sitebackups,
@@ -36,7 +37,7 @@ from swarmlet.cluster.state import Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_response
-from swarmlet.manager import levels
+from swarmlet.manager import approvals, levels
 from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.fleet import check_in_no_fleet, check_no_sites
 from swarmlet.manager.view import View
@@ -77,6 +78,7 @@ async def leave(call: Call) -> list[str]:
         check_no_sites(view.state)
         draft.delete(fleet)
         tokens.delete_all(draft)
+        approvals.withdraw_all(draft)
         for history in view.state.rows(Table.SITE_HISTORY).values():
             draft.delete(history)
         _drop_orders(draft)
@@ -108,6 +110,13 @@ async def credentials(call: Call) -> Answer:
             "Rehearsal": cluster.rehearsal is not None,
             "Sites": names,
             "Takeovers": {site.id: site.takeover for site in rows if site.takeover},
+            "EnrollmentFiles": {
+                one.id: {"ExpiresAt": one.expires_at, "IsForOne": one.approval is not None}
+                for one in view.state.rows(Table.ENROLLMENT_FILE).values()
+            },
+            "Approvals": {
+                one.id: one.created_at for one in view.state.rows(Table.FLEET_MACHINE).values()
+            },
         }
     )
 
@@ -217,6 +226,7 @@ ROUTES = (
     Route("POST", f"{_PATH}/sites/{{name}}/variables", Once(set_variables, 204), Right.MANAGE),
     *sites.ROUTES,
     *tokens.ROUTES,
+    *machines.ROUTES,
     *recoverykeys.ROUTES,
     *sitebackups.ROUTES,
     *tunnels.ROUTES,

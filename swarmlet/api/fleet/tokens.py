@@ -12,11 +12,11 @@ is random, and has a record. Both look the same to a site, so one of 1.0.0 can u
 
 from __future__ import annotations
 
-import hashlib
 import hmac
 import secrets
 from dataclasses import replace
 
+from swarmlet.api.fleet.machineorders import token_of
 from swarmlet.api.fleet.records import the_hub, the_site
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.idempotency import Once
@@ -26,10 +26,11 @@ from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_response
-from swarmlet.manager import incidents, levels
+from swarmlet.manager import approvals, incidents, levels
 from swarmlet.manager.fleet import SITES_MAX, admit_site
 from swarmlet.manager.view import View
-from swarmlet.model import Fleet, FleetSite, FleetToken, SiteHistory, Table
+from swarmlet.model import Fleet, FleetMachine, FleetSite, FleetToken, SiteHistory, Table
+from swarmlet.model.enrollment import NEW_SITE
 from swarmlet.model.objects import SINCE
 from swarmlet.model.users import Caller, UserRole, Via
 lazy from swarmlet.identity.fleetca import BadRequest, sign_untrusted
@@ -39,10 +40,6 @@ _PATH = "/swarmlet/fleet"
 DAY = 86_400.0
 TTL_DEFAULT, TTL_MAX = DAY, 366 * DAY
 ADVICE = "`swarmlet fleet token` on the hub prints a new one"
-
-
-def _id_of(signature: bytes, expires_at: int) -> str:
-    return hashlib.sha256(signature + expires_at.to_bytes(5)).hexdigest()[:32]
 
 
 def delete_all(draft: Draft) -> None:
@@ -69,15 +66,14 @@ async def create(call: Call) -> Answer:
         raise SpecError("Uses", f"a fleet has at most {SITES_MAX} sites")
     hub, end = the_hub(call), int(call.view.now + ttl)
     key = secrets.token_bytes(32) if rotate else hub.token_key
-    signature, row = rules.sign_expiry(key, end), None
+    pin, row = rules.fingerprint(hub.certificate), None
+    token = rules.Token(hub.addresses, pin, end, rules.sign_expiry(key, end))
     if name or labels or uses:
         what = "tokens with a name, labels or a number of uses"
         levels.require(call.view.state, SINCE[Table.FLEET_TOKEN], what)
-        signature = secrets.token_bytes(len(signature))
+        token = replace(token, signature=secrets.token_bytes(len(token.signature)))
         site = name and rules.check_site_name(name)
-        row = FleetToken(
-            id=_id_of(signature, end), expires_at=end, site=site, labels=labels, uses_max=uses
-        )
+        row = FleetToken(id=token.id, expires_at=end, site=site, labels=labels, uses_max=uses)
 
     def step(view: View, draft: Draft) -> None:
         stored = view.state.rows(Table.FLEET_TOKEN).values()
@@ -94,16 +90,13 @@ async def create(call: Call) -> Answer:
 
     if rotate or row:
         await call.control.change(step)
-    text = rules.Token(hub.addresses, rules.fingerprint(hub.certificate), end, signature).text()
-    return json_response({"Token": text, "ExpiresAt": timestamp(end)})
+    return json_response({"Token": token.text(), "ExpiresAt": timestamp(end)})
 
 
 def _check_token(view: View, given: rules.Token) -> FleetToken | None:
     """Return its record, if it has one. Raises ApiError unless it admits a site now."""
     hub: Fleet | None = view.state.find(Table.FLEET, "fleet")
-    row: FleetToken | None = view.state.find(
-        Table.FLEET_TOKEN, _id_of(given.signature, given.expires_at)
-    )
+    row: FleetToken | None = view.state.find(Table.FLEET_TOKEN, given.id)
     signature = rules.sign_expiry(hub.token_key, given.expires_at) if hub else b""
     if row is None and not hmac.compare_digest(given.signature, signature):
         raise ApiError(403, f"the token has been revoked or is not this hub's; {ADVICE}")
@@ -149,17 +142,28 @@ def _by_site(call: Call, name: str, token: FleetToken | None = None) -> Call:
     return replace(call, request=replace(call.request, caller=caller))
 
 
+def _founder_with(view: View, hub: Fleet, given: rules.Token) -> FleetMachine | None:
+    """The approved machine that is to create a site with this token."""
+    founders = (one for one in approvals.unfinished(view) if one.approval.action == NEW_SITE)
+    return next((one for one in founders if token_of(hub, one).id == given.id), None)
+
+
 async def admit(call: Call) -> Answer:
     """All of the body is a stranger's, so the token is checked first."""
     hub, fields = the_hub(call), Fields(await call.request.body.json())
     given = rules.parse_token(fields.text("Token"))
-    site = _asked_site(fields, token := _check_token(call.view, given))
+    machine = _founder_with(call.view, hub, given)
+    token = None if machine else _check_token(call.view, given)
+    site = FleetSite(id=machine.approval.site) if machine else _asked_site(fields, token)
     try:
         certificate = sign_untrusted(hub.certificate, hub.key, site.id, fields.blob("Request"))
     except BadRequest as exc:
         raise SpecError("Request", str(exc)) from None
 
     def step(view: View, draft: Draft) -> None:
+        if machine:
+            approvals.create_site(view, draft, machine.id, certificate)
+            return
         if row := _check_token(view, given):  # another site may have been faster
             draft.put(replace(row, uses=row.uses + 1, updated_at=view.now))
         admit_site(view.state, site, view.state.find(Table.FLEET_SITE, site.id))
@@ -182,6 +186,7 @@ async def remove_site(call: Call) -> None:
         if history := view.state.find(Table.SITE_HISTORY, site.id):
             draft.delete(history)
         _revoke_all(draft, key, view.now)
+        approvals.withdraw_all(draft, site.id)
 
     await call.control.change(step)
 
@@ -195,6 +200,7 @@ async def let_leave(call: Call) -> None:
         if (site := view.state.find(Table.FLEET_SITE, name)) is None:
             return
         draft.delete(site)
+        approvals.withdraw_all(draft, name)
         if levels.has(view.state, SINCE[Table.SITE_HISTORY]):
             incidents.note_departure(draft, site, view.now)
 

@@ -10,6 +10,7 @@ import json
 from dataclasses import replace
 from urllib.parse import urlencode
 
+from swarmlet.api.backend import LocalNode
 from swarmlet.api.fleet import processclient
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.forwarding import ask_over
@@ -30,9 +31,14 @@ async def _open(call: Call) -> RawStream:
     if call.view.state.find(Table.FLEET_SITE, name) is None:
         raise NotFound("site", name)
     user, role = (caller.name, caller.role) if caller else ("swarmlet", UserRole.ADMIN)
+    return await open_site(call.node, name, user, role)
+
+
+async def open_site(node: LocalNode, name: str, user: str, role: UserRole | None) -> RawStream:
+    """Return a connection to the API of the site *name*. Raises ApiError."""
     target = f"/sites/{name}?{urlencode({'user': user, 'role': role})}"
     try:
-        upstream = Upstream(await processclient.connect(call.node))
+        upstream = Upstream(await processclient.connect(node))
     except OSError:
         raise ApiError(
             502, f"the hub cannot reach its sites: {processclient.NOT_RUNNING}"
