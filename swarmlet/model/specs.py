@@ -622,3 +622,4 @@ class ClusterSpec:
     #: The copies and the size of new volumes of single replicas; 0 copies: they are plain.
     volume_copies: int = 0
     volume_size: int = 0
+    node_shell: bool = True  # admins may use `node shell`

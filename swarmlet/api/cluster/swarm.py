@@ -23,10 +23,11 @@ from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_response
-from swarmlet.manager import autolock
+from swarmlet.manager import autolock, levels
 from swarmlet.manager.errors import SpecError, Unavailable
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, Role
+from swarmlet.model.users import Via
 
 # /swarmlet/tokens: the join tokens that were issued with an end.
 #
@@ -113,6 +114,10 @@ async def update_swarm(call: Call) -> None:
     }
     spec = read_cluster_spec(body, _cluster(call.view).spec)
     check_defaults(spec)
+    if spec.node_shell != _cluster(call.view).spec.node_shell:
+        levels.require(call.view.state, levels.RELEASE_1_1, "shells on nodes")
+        if spec.node_shell and call.author is not None and call.author.via is Via.FLEET:
+            raise ApiError(403, "only the site itself can allow shells again, not its hub")
     await call.control.update_cluster(
         spec,
         version=version,

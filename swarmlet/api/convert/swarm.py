@@ -127,6 +127,7 @@ def _read_spec(fields: Fields, current: ClusterSpec) -> ClusterSpec:
         size = extension.integer("VolumeSize", current.volume_size, least=0)
         changes["volume_size"] = whole_mib(size)
         changes["encrypt_networks"] = extension.flag("EncryptNetworks", current.encrypt_networks)
+        changes["node_shell"] = extension.flag("NodeShell", current.node_shell)
         if extension.has("GossipKnobs"):
             changes["gossip_knobs"] = extension.text_map("GossipKnobs")
         extension.done()
@@ -163,6 +164,7 @@ def write_cluster_spec(spec: ClusterSpec) -> dict[str, Any]:
             "DaemonGrace": nanoseconds(spec.daemon_grace),
             "ImageCopies": spec.image_copies,
             "EncryptNetworks": spec.encrypt_networks,
+            "NodeShell": spec.node_shell,
             **(
                 {"VolumeCopies": spec.volume_copies, "VolumeSize": spec.volume_size}
                 if spec.volume_size
