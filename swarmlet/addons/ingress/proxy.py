@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache, partial
 from pathlib import Path
 from time import monotonic
-from urllib.parse import quote_from_bytes, unquote
+from urllib.parse import unquote
 
 import trio
 
@@ -70,11 +70,6 @@ _ASK_FOR_LOGIN = ((b"WWW-Authenticate", b'Basic realm="Restricted", charset="UTF
 @lru_cache(4096)
 def _host_of(authority: bytes) -> str:
     return without_port(authority.decode()).lower().removesuffix(".")
-
-
-def _text_of(path: bytes) -> str:
-    """Raw UTF-8 means the same as its percent-encoded form."""
-    return path.decode() if path.isascii() else quote_from_bytes(path, bytes(range(128)))
 
 
 class Ingress:
@@ -161,7 +156,7 @@ class Ingress:
         if self._challenges and exchange.target in self._challenges:
             exchange.answer(200, [], self._challenges[exchange.target])
             return None
-        host, sent = _host_of(exchange.authority), _text_of(exchange.target.partition(b"?")[0])
+        host, sent = _host_of(exchange.authority), exchange.target.partition(b"?")[0].decode()
         path = unquote(sent) if "%" in sent else sent
         if (routes := self._index.find(host, path)) is None:
             exchange.counts = self.feed.counts[""]
@@ -306,8 +301,7 @@ class Ingress:
 
 def _authority_of(exchange: Exchange) -> bytes:
     """The host as routes are matched with it, and the port that the client has named."""
-    host = _host_of(exchange.authority).strip("[]")
-    return (f"[{host}]" if ":" in host else host).encode() + _port_of(exchange)
+    return _host_of(exchange.authority).encode() + _port_of(exchange)
 
 
 def _port_of(exchange: Exchange) -> bytes:
@@ -393,7 +387,7 @@ def _stripped(route: Route, target: bytes, fields: Fields) -> bytes:
     path, mark, query = target.partition(b"?")
     fields[:] = [field for field in fields if field[0].lower() != b"x-forwarded-prefix"]
     fields.append((b"X-Forwarded-Prefix", prefix.encode()))
-    return without_prefix(prefix, _text_of(path)).encode() + mark + query
+    return without_prefix(prefix, path.decode()).encode() + mark + query
 
 
 def run(
