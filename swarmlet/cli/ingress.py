@@ -1,13 +1,13 @@
-"""`swarmlet ingress`: enable, disable, ls, ca, serve."""
+"""`swarmlet ingress`: enable, disable, ls, renew, ca, serve."""
 
 from __future__ import annotations
 
 import time
 from contextlib import suppress
 
-from swarmlet.cli.app import App, Misuse, complain, emit
+from swarmlet.cli.app import App, Failure, Misuse, complain, emit
 from swarmlet.cli.common import format_option
-from swarmlet.cli.declare import command, option, pass_app
+from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.output import show
 from swarmlet.cli.proxies import (
     CA_PATH,
@@ -24,22 +24,27 @@ from swarmlet.cli.proxies import (
     trusted_option,
 )
 from swarmlet.cli.settings import setting_options
+from swarmlet.client.waiting import looks
 from swarmlet.sitefile.table import INGRESS, write_document
 lazy from swarmlet.addons.ingress import proxy
 lazy from swarmlet.addons.ingress.guards import read_logins
-lazy from swarmlet.addons.ingress.sni import Certificates
+lazy from swarmlet.addons.ingress.sni import Certificates, is_certificate
 lazy from swarmlet.addons.ingress.table import route_to, routes_of
 lazy from swarmlet.addons.proxy.feed import read_table
 lazy from swarmlet.cli.output import parse_time
 lazy from swarmlet.client.sync import Refused
 lazy from swarmlet.files.bounded import read_file
 lazy from swarmlet.files.textfiles import certificates
+lazy from swarmlet.model.issuers import TOO_WIDE, is_too_wide
+lazy from swarmlet.model.servercertificates import check_new
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
 NAME, TITLE = "ingress", "the ingress"
+#: Seconds that `renew` waits. An order by DNS-01 can take some minutes.
+RENEW_SECONDS = 900.0
 COLUMNS = (
     ("HOST", "Host"),
     ("PATH", "Path"),
@@ -66,6 +71,8 @@ def enable(app: App, **values: Any) -> None:
     swarmlet ingress enable --acme ops@example.com
     """
     roots = _read_roots(values["acme_ca"]) if values["acme_ca"] else ""
+    # A leader of 1.0.0 refuses these, even if they are empty.
+    values |= {key: values[key] or None for key in ("acme_dns", "acme_dns_hub", "acme_eab")}
     document = write_document(INGRESS, values | {"acme_ca": roots})
     settings_of(NAME, document)
     before = app.client.get(f"/swarmlet/proxies/{NAME}").get("Settings") or {}
@@ -88,6 +95,39 @@ def _read_roots(path: str) -> str:
     if isinstance(text, bytes) or "BEGIN CERTIFICATE" not in text or "PRIVATE KEY" in text:
         raise Misuse(f"--acme-ca {path}: must have a certificate in PEM, and no key")
     return text
+
+
+@command()
+@option("-d", "--detach", is_flag=True, help="Do not wait for the certificates.")
+@argument("hosts", nargs=-1, metavar="[HOST]...")
+@pass_app
+def renew(app: App, hosts: tuple[str, ...], detach: bool) -> int:
+    """Get new certificates and keys from ACME or the swarm's CA now, for these hosts or for all.
+
+    The old ones are served until then. It exits with 1 if one cannot be got.
+
+    swarmlet ingress renew shop.example.com
+    """
+    app.client.post("/swarmlet/ingress/renew", {"Hosts": list(hosts)})
+    if detach:
+        return 0
+    for _ in looks(app.client, "certificate", seconds=RENEW_SECONDS, every=2.0):
+        state = app.client.get(f"/swarmlet/proxies/{NAME}")
+        renewing = state.get("Renewing") or {}
+        asked = [host.lower() for host in hosts] or list(renewing)
+        if not any(map(renewing.get, asked)):
+            break
+    else:
+        raise Failure("the orders are still under way; `swarmlet ingress ls` shows them")
+    failed = {one["Host"]: one for one in state.get("Certificates") or () if one["Error"]}
+    for host in asked:
+        if host in failed:
+            complain(_explain(failed[host], time.time()))
+        elif host not in renewing:
+            complain(f"{host}: it no longer gets a certificate")
+        else:
+            emit(f"{host}: renewed, valid until {state['ValidUntil'][host][:10]}")
+    return int(any(host in failed or host not in renewing for host in asked))
 
 
 @command()
@@ -117,6 +157,12 @@ def ls(app: App, format_: str) -> None:
     table = read_table(app.client.get("/swarmlet/routes", secrets=True))
     known, now = Certificates(table.secrets), time.time()
     troubles, state = list(known.faults), {}
+    for secret in (one for one in table.secrets if one.name and is_certificate(one)):
+        try:
+            check_new(secret.data)
+        except ValueError as exc:  # an earlier release has stored it
+            if not any(str(exc) in fault for fault in known.faults):
+                troubles.append(f"the certificate {secret.name} is served, but it {exc}")
     with suppress(Refused):  # on a worker, or without a leader
         state = app.client.get(f"/swarmlet/proxies/{NAME}")
     orders = {order["Host"]: order for order in state.get("Certificates") or ()}
@@ -138,6 +184,8 @@ def ls(app: App, format_: str) -> None:
                 troubles.append(f"{route.host}: its certificate {found.name} {what}")
             if order.get("Error"):
                 troubles.append(_explain(order, now))
+            elif is_too_wide(route.host) and "Certificates" in state and not found:
+                troubles.append(f"{route.host} gets no certificate: {TOO_WIDE}")
             rows.append(
                 {
                     "Host": route.host or "*",

@@ -17,7 +17,11 @@ from typing import Any
 
 import trio
 
+from swarmlet.api.cluster.dns01 import change_record
+from swarmlet.api.fleet.processclient import ask_hub
+from swarmlet.api.fleet.records import credentials_of
 from swarmlet.cluster.state import ClusterState, Draft
+from swarmlet.http.exchange import ApiError
 from swarmlet.identity import siteca
 from swarmlet.manager import certificates, webroots
 from swarmlet.manager.certificates import Action
@@ -25,7 +29,8 @@ from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.writer import Writer
 from swarmlet.model import AcmeOrder, HostCertificate, IssuerKey, Proxy, Table
-from swarmlet.model.issuers import ACME, STEP_SECONDS_MAX, SWARM_CA
+from swarmlet.model.acmesecrets import read_binding
+from swarmlet.model.issuers import ACME, STEP_SECONDS_MAX, SWARM_CA, uses_dns
 from swarmlet.model.proxies import INGRESS, parse_listen, runs_on
 from swarmlet.util.modules import ModuleFailed, run_module
 from swarmlet.util.waiting import Notifier, Stopped, run_until, wait_any
@@ -40,6 +45,12 @@ BATCH = 16
 CHAIN_BYTES_MAX = 24 * 1024
 #: The longest sleep, since the clock may be set; and the pause after a write that failed.
 LOOK_SECONDS, WRITE_PAUSE = 60.0, 5.0
+#: Seconds for one change of a DNS record, and for the zone's name servers to have it. After that
+#: the CA is asked anyway, since it may reach name servers that this node does not.
+RECORD_SECONDS, SPREAD_SECONDS, SPREAD_PAUSE = 90.0, 180.0, 5.0
+#: Seconds until the CA is asked again when to renew: at least, unless it says, and at most.
+ADVICE_SECONDS_MIN, ADVICE_SECONDS, ADVICE_SECONDS_MAX = 60.0, 6 * 3600.0, 12 * 3600.0
+ADVICE_AT_ONCE = 100
 #: What the plan depends on.
 TABLES = (
     *(Table.PROXY, Table.CERTIFICATE, Table.ISSUER_KEY),
@@ -56,6 +67,7 @@ class Certifier:
     async def run(self) -> None:
         """Until cancelled."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow_advice)
             while True:
                 state, since = self._store.state, self._step_ended.rung
                 try:
@@ -137,6 +149,45 @@ class Certifier:
 
         await Writer(self._leadership).write(write)
 
+    # The CA's advice when to renew.
+
+    async def _follow_advice(self) -> None:
+        """When to ask next is not stored, so that an idle swarm writes nothing."""
+        due: dict[bytes, float] = {}  # by certificate
+        while True:
+            state, now = self._store.state, trio.current_time()
+            rows = certificates.advisable(state, self._leadership.now())
+            due = {row.pem: due.get(row.pem, now) for row in rows}
+            if not (asked := [row for row in rows if due[row.pem] <= now][:ADVICE_AT_ONCE]):
+                with trio.move_on_at(min([now + LOOK_SECONDS, *due.values()])):
+                    await self._wait_changed(state)
+                continue
+            request = self._account(state.rows(Table.PROXY)[INGRESS])
+            request["Certificates"] = {row.id: _leaf_of(row) for row in asked}
+            found = (await _run_step(request, "renewals")).get("Hosts", {})
+            for row in asked:
+                wait = found.get(row.id, {}).get("RetryAfter") or ADVICE_SECONDS
+                due[row.pem] = now + min(max(wait, ADVICE_SECONDS_MIN), ADVICE_SECONDS_MAX)
+                if row.id in found:
+                    try:
+                        await self._note_advice(row, *found[row.id]["Window"])
+                    except ControlError:
+                        due[row.pem] = trio.current_time() + ADVICE_SECONDS_MIN
+
+    async def _note_advice(self, asked: HostCertificate, start: float, end: float) -> None:
+        def write(state: ClusterState, draft: Draft) -> None:
+            row = state.find(Table.CERTIFICATE, asked.id)
+            if (
+                row
+                and row.pem == asked.pem
+                and (new := certificates.advised(row, start, end)) != row
+            ):
+                draft.put(dataclasses.replace(new, updated_at=self._leadership.now()))
+
+        write(self._store.state, trial := Draft(self._store.state))
+        if not trial.is_empty:
+            await Writer(self._leadership).write(write)
+
     # Orders.
 
     async def _order(self, proxy: Proxy, host: str) -> None:
@@ -172,20 +223,10 @@ class Certifier:
         """Return the host's row as it is after the next step."""
         row, issuers = self._row(host), proxy.issuers
         order = row.order
-        if order is None or order.directory != issuers.directory:
+        is_other_kind = order and order.answer and bool(order.token) == uses_dns(issuers)
+        if order is None or order.directory != issuers.directory or is_other_kind:
             order = AcmeOrder(directory=issuers.directory, key=siteca.new_key())
-        result = await _run_step(
-            {
-                "Directory": issuers.directory,
-                "CA": issuers.roots,
-                "Email": issuers.email,
-                "AccountKey": self._store.state.rows(Table.ISSUER_KEY)[ACME].key.decode(),
-                "Host": host,
-                "Key": order.key.decode(),
-                "Order": order.url,
-                "Ingresses": self._ingresses(proxy),
-            }
-        )
+        result = await self._ask_ca(proxy, row, order)
         now = self._leadership.now()
         if result.get("Order"):
             logger.info("certificate ordered host=%s order=%s", host, result["Order"])
@@ -212,6 +253,59 @@ class Certifier:
         logger.warning("no certificate host=%s pause=%ds reason=%s", host, row.pause, row.error)
         return row
 
+    def _account(self, proxy: Proxy) -> dict[str, Any]:
+        issuers, key = proxy.issuers, self._store.state.rows(Table.ISSUER_KEY)[ACME].key
+        request = {"Directory": issuers.directory, "CA": issuers.roots, "Email": issuers.email}
+        return request | {"AccountKey": key.decode()}
+
+    async def _ask_ca(self, proxy: Proxy, row: HostCertificate, order: AcmeOrder) -> dict[str, Any]:
+        issuers, by_dns = proxy.issuers, uses_dns(proxy.issuers)
+        request = self._account(proxy) | {
+            "Host": row.id,
+            "Key": order.key.decode(),
+            "Order": order.url,
+            "ByDNS": by_dns,
+            "Ingresses": [] if by_dns else self._ingresses(proxy),
+            "Replaces": _leaf_of(row) if row.issuer == issuers.directory else "",
+        }
+        if name := issuers.binding_secret:
+            try:
+                request["Binding"] = read_binding(
+                    self._store.state.rows(Table.SECRET).values(), name
+                )
+            except ValueError as exc:
+                return {"Error": f"the secret {name} of --acme-eab {exc}"}
+        if not (by_dns and order.answer):
+            return await _run_step(request)
+        change = partial(self._change_record, proxy, row.id.removeprefix("*."), order.answer)
+        if "Error" in (record := await change("add")):  # which a new leader does once more
+            return record
+        with trio.move_on_after(SPREAD_SECONDS):
+            while not record.get("IsVisible"):
+                await trio.sleep(SPREAD_PAUSE)
+                record = await change("look")
+        result = await _run_step(request)
+        if ("Chain" in result or result.get("IsOver")) and "Error" in (
+            left := await change("remove")
+        ):
+            logger.warning("DNS record not removed host=%s reason=%s", row.id, left["Error"])
+        return result
+
+    async def _change_record(
+        self, proxy: Proxy, domain: str, value: str, action: str
+    ) -> dict[str, Any]:
+        state, change = self._store.state, {"Action": action, "Domain": domain, "Value": value}
+        if not proxy.issuers.dns_by_hub:
+            return await change_record(state, proxy.issuers.dns_secret, change, RECORD_SECONDS)
+        fleet = state.find(Table.FLEET, "fleet")
+        if fleet is None or not fleet.site or state.cluster is None:
+            return {"Error": "--acme-dns-hub is set, but this swarm is not a site of a fleet"}
+        request = {"Action": "dns", "Change": change, "Takeover": state.cluster.takeover}
+        try:
+            return await ask_hub(credentials_of(fleet), request, RECORD_SECONDS)
+        except ApiError as exc:
+            return {"Error": str(exc)}
+
     def _ingresses(self, proxy: Proxy) -> list[tuple[str, int]]:
         """Where the nodes that are up answer challenges."""
         view, (address, port) = self._leadership.view, parse_listen(proxy.listen, "")
@@ -221,10 +315,16 @@ class Certifier:
         return [(one.facts.address, port) for one in nodes if view.is_up(one.id)]
 
 
-async def _run_step(request: dict[str, Any]) -> dict[str, Any]:
+def _leaf_of(row: HostCertificate) -> str:
+    return "".join(row.pem.decode().partition("-----END CERTIFICATE-----")[:2])
+
+
+async def _run_step(request: dict[str, Any], *arguments: str) -> dict[str, Any]:
     order = json.dumps(request).encode()
     try:
-        done = await run_module("swarmlet.addons.acme", stdin=order, seconds=STEP_SECONDS_MAX)
+        done = await run_module(
+            "swarmlet.addons.acme", *arguments, stdin=order, seconds=STEP_SECONDS_MAX
+        )
     except ModuleFailed as exc:
         return {"Error": f"the CA was not reached: {exc}"}
     if len(done.stdout) > CHAIN_BYTES_MAX:

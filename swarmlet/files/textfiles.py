@@ -5,6 +5,8 @@ Nothing is guessed. Pure, and small, because `run` reads its --env-file with it.
 
 from __future__ import annotations
 
+lazy import re
+
 MARK = "\ufeff"
 
 
@@ -43,6 +45,8 @@ def certificates(data: bytes) -> str | bytes:
     if data[:1] == b"0" and data[1:2] >= b"\x80":  # a SEQUENCE of more than 127 bytes
         return data
     text = data.decode(_encoding_of(data), "ignore").encode("ascii", "ignore").decode()
+    # `cat` joins the last line of a file that has no newline there to the first of the next.
+    text = re.sub(r"(-----END [A-Z0-9 ]{1,40}-----)(?=[^\r\n])", "\\1\n", text)
     return "".join(f"{line}\n" for line in text.splitlines())
 
 

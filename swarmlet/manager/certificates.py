@@ -13,16 +13,19 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-from collections.abc import Iterator, Mapping
+import zlib
+from collections.abc import Collection, Iterator, Mapping
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from swarmlet.cluster.state import ClusterState
+from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.identity import siteca
-from swarmlet.manager import webroots
+from swarmlet.manager import levels, webroots
+from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.routing import is_served, routed_hosts
+from swarmlet.manager.view import View
 from swarmlet.model import CERTIFICATE, HostCertificate, IssuerKey, Proxy, Table
-from swarmlet.model.issuers import SWARM_CA, is_address, is_host, why_not_by_acme
+from swarmlet.model.issuers import SWARM_CA, is_address, is_host, is_too_wide, why_not_by_acme
 from swarmlet.model.proxies import DASHBOARD, INGRESS, runs_on
 from swarmlet.model.servercertificates import Validity, read_validity
 from swarmlet.util.texts import printable
@@ -30,8 +33,11 @@ from swarmlet.util.texts import printable
 MINUTE, HOUR, DAY = 60.0, 3600.0, 86400.0
 #: The part of its lifetime after which a certificate is renewed, as Let's Encrypt advises.
 RENEW_AFTER: Final = 2 / 3
-#: After each failure in a row. Let's Encrypt allows a host five failed validations in an hour.
-PAUSES: Final = 2 * MINUTE, 5 * MINUTE, 15 * MINUTE, 45 * MINUTE, 2 * HOUR, 6 * HOUR
+#: The latest that a CA's advice is followed, so that time is left for failures.
+RENEW_AFTER_MAX: Final = 0.9
+#: After each failure in a row. Let's Encrypt allows a host five failed validations in an hour, and
+#: in the long run one a day.
+PAUSES: Final = 2 * MINUTE, 5 * MINUTE, 15 * MINUTE, 45 * MINUTE, 2 * HOUR, 6 * HOUR, 12 * HOUR, DAY
 #: After a rate limit: if the CA names no time, and at most.
 LIMITED_PAUSE, LIMITED_PAUSE_MAX = HOUR, 7 * DAY
 #: After a success, so that a clock which is far ahead does not order again and again.
@@ -98,7 +104,7 @@ def _dashboard_due(state: ClusterState, now: float) -> float:
 
 
 def has_dashboard_names(state: ClusterState, pem: bytes) -> bool:
-    validity = _read(pem, with_addresses=True)
+    validity = _read(pem)
     return validity is not None and set(names_for(state, OF_DASHBOARD)) <= set(validity.hosts)
 
 
@@ -125,8 +131,8 @@ def _steps(
 ) -> Iterator[tuple[float, Action]]:
     issuers = proxy.issuers
     renewal = row.valid_from + RENEW_AFTER * (row.valid_until - row.valid_from)
-    can_order = bool(issuers.directory) and not why_not_by_acme(row.id, issuers.directory)
-    if can_order:
+    renewal = 0.0 if row.is_forced else row.renew_from or renewal
+    if _can_order(proxy, row.id):
         due = renewal if row.issuer == issuers.directory else 0.0
         yield max(due, next_try(proxy, row)), Action.ORDER
     if _needs_signing(proxy, row) and _can_sign(state, row.id, row.id):
@@ -137,10 +143,12 @@ def _steps(
             yield (row.valid_until if is_served(issuers, row) else 0.0), Action.SIGN
 
 
+def _can_order(proxy: Proxy, host: str) -> bool:
+    return bool(proxy.issuers.directory) and not why_not_by_acme(host, proxy.issuers)
+
+
 def _needs_signing(proxy: Proxy, row: HostCertificate) -> bool:
-    directory = proxy.issuers.directory
-    can_order = bool(directory) and not why_not_by_acme(row.id, directory)
-    return proxy.issuers.swarm_ca and (bool(row.error) or not can_order)
+    return proxy.issuers.swarm_ca and (bool(row.error) or not _can_order(proxy, row.id))
 
 
 def signer(state: ClusterState, host: str) -> IssuerKey | None:
@@ -160,7 +168,7 @@ def signer(state: ClusterState, host: str) -> IssuerKey | None:
 def _can_sign(state: ClusterState, host: str, name: str) -> bool:
     """Whether the certificate of *host* can have *name*."""
     roots = signer(state, host), webroots.current(state)
-    return all(webroots.permits(root, name) for root in roots)
+    return not is_too_wide(name) and all(webroots.permits(root, name) for root in roots)
 
 
 def _is_of_signer(state: ClusterState, row: HostCertificate) -> bool:
@@ -190,7 +198,7 @@ def left_out(state: ClusterState, now: float) -> list[str]:
                 and not _can_sign(state, host, host)
             ):
                 names.append(host)
-    return list(dict.fromkeys(names))
+    return [name for name in dict.fromkeys(names) if not is_too_wide(name)]  # no root would help
 
 
 def next_try(proxy: Proxy, row: HostCertificate) -> float:
@@ -229,9 +237,9 @@ def _covered_until(state: ClusterState) -> dict[str, float]:
 
 
 @lru_cache(1024)
-def _read(pem: bytes, *, with_addresses: bool = False) -> Validity | None:
+def _read(pem: bytes) -> Validity | None:
     try:
-        return read_validity(pem, with_addresses=with_addresses)
+        return read_validity(pem)
     except ValueError:
         return None
 
@@ -250,7 +258,8 @@ def names_for(state: ClusterState, host: str) -> list[str]:
 
 def signed(row: HostCertificate, pem: bytes) -> HostCertificate:
     """The swarm's CA has signed one. Attempts with the ACME CA go on as before."""
-    _, start, end = read_validity(pem, with_addresses=True)
+    _, start, end = read_validity(pem)
+    row = dataclasses.replace(row, renew_from=0.0, is_forced=False)
     return dataclasses.replace(row, issuer=SWARM_CA, pem=pem, valid_from=start, valid_until=end)
 
 
@@ -296,6 +305,62 @@ def failed(
     )
 
 
+def advisable(state: ClusterState, now: float) -> list[HostCertificate]:
+    """Return the certificates in use of which the ACME CA may say when to renew them."""
+    proxy: Proxy | None = state.find(Table.PROXY, INGRESS)
+    if proxy is None or not proxy.issuers.directory or not levels.has(state, levels.RELEASE_1_1):
+        return []
+    hosts, rows = routed_hosts(state), state.rows(Table.CERTIFICATE).values()
+    ours = (row for row in rows if row.id in hosts and row.issuer == proxy.issuers.directory)
+    return [row for row in ours if now < row.valid_until and row.order is None]
+
+
+def advised(row: HostCertificate, start: float, end: float) -> HostCertificate:
+    """The CA suggests to renew between these times (RFC 9773).
+
+    The certificate itself picks the moment, so the same advice changes nothing.
+    """
+    latest = row.valid_from + RENEW_AFTER_MAX * (row.valid_until - row.valid_from)
+    moment = max(1.0, min(start + (end - start) * zlib.crc32(row.pem) / 2**32, latest))
+    if moment == row.renew_from or max(moment, row.renew_from or latest) <= row.updated_at:
+        return row  # the window of a revoked certificate may move with each answer
+    # The pause after a success stays for the first advice, or a wrong clock would order for ever.
+    pause = 0.0 if row.renew_from and not row.failures else row.pause
+    return dataclasses.replace(row, renew_from=moment, pause=pause)
+
+
+def renewable(state: ClusterState, now: float) -> list[str]:
+    """Return the hosts whose certificates come from an issuer."""
+    needs = _needs(state)
+    steps = (step for step in plan(state, now) if step.action is not Action.FORGET)
+    return sorted({step.host for step in steps if needs.get(step.host, now + 1) <= now})
+
+
+def force_renewal(asked: Collection[str], view: View, draft: Draft) -> None:
+    """Make new certificates due for the hosts *asked*, or for all. Raises BadRequest."""
+    state, hosts = view.state, renewable(view.state, view.now)
+    levels.require(state, levels.RELEASE_1_1, "renewals on request")
+    if not hosts or not set(asked) <= set(hosts):
+        whom = min(set(asked) - set(hosts), default="any host")[:253]
+        raise BadRequest(f"neither ACME nor the swarm's CA gives {whom} a certificate")
+    directory = state.rows(Table.PROXY)[INGRESS].issuers.directory
+    for host in set(asked or hosts):
+        row = state.find(Table.CERTIFICATE, host) or HostCertificate(id=host, created_at=view.now)
+        if not (
+            directory and row.limited_by == directory and view.now < row.completed_at + row.pause
+        ):
+            row = dataclasses.replace(row, error="", failures=0, pause=0.0)
+        draft.put(dataclasses.replace(row, is_forced=True, updated_at=view.now))
+
+
+def renewing(state: ClusterState, now: float) -> dict[str, bool]:
+    """Return the hosts of renewable(), each with whether an attempt is due or under way."""
+    rows = (
+        state.find(Table.CERTIFICATE, h) or HostCertificate(id=h) for h in renewable(state, now)
+    )
+    return {row.id: (row.is_forced or row.order is not None) and not row.error for row in rows}
+
+
 def describe(state: ClusterState, proxy: Proxy, now: float) -> Iterator[tuple[str, str, float]]:
     """Yield each host that needs an issuer, its last error, and the time of the next try or 0."""
     issuers = proxy.issuers
@@ -303,8 +368,11 @@ def describe(state: ClusterState, proxy: Proxy, now: float) -> Iterator[tuple[st
         row = state.find(Table.CERTIFICATE, host) or HostCertificate(id=host)
         if needed_from > now:
             continue
-        if reason := why_not_by_acme(host, issuers.directory):
+        if reason := why_not_by_acme(host, issuers):
             if not issuers.swarm_ca:
-                yield host, f"{reason}; add --swarm-ca, or a certificate of your own", 0.0
+                advice = (
+                    "" if is_too_wide(host) else "; add --swarm-ca, or a certificate of your own"
+                )
+                yield host, reason + advice, 0.0
         else:
             yield host, row.error, max(next_try(proxy, row), now) if row.error else 0.0

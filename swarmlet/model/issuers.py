@@ -22,6 +22,7 @@ LETS_ENCRYPT: Final = "https://acme-v02.api.letsencrypt.org/directory"
 STEP_SECONDS_MAX: Final = 240
 ROOTS_BYTES_MAX: Final = 16 * 1024
 DOMAINS_MAX: Final = 32
+TOO_WIDE: Final = "browsers take a wildcard only with two labels after it, as in *.shop.lan"
 
 _LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _HOST = re.compile(rf"(?:\*\.)?(?:{_LABEL}\.)*{_LABEL}")
@@ -45,6 +46,13 @@ def read_issuers(fields: Fields) -> Issuers:
         raise SpecError("--acme-directory", f"{directory[:80]!r} is not an https:// URL")
     if len(roots) > ROOTS_BYTES_MAX:
         raise SpecError("--acme-ca", f"has more than {ROOTS_BYTES_MAX} bytes; give only the root")
+    dns_secret, by_hub = fields.text("ACMEDNS"), fields.flag("ACMEDNSHub")
+    binding_secret = fields.text("ACMEEAB")
+    given = {"--acme-dns": dns_secret, "--acme-dns-hub": by_hub, "--acme-eab": binding_secret}
+    if not email and (flag := next(filter(given.get, given), "")):
+        raise SpecError(flag, "needs --acme EMAIL")
+    if dns_secret and by_hub:
+        raise SpecError("--acme-dns-hub", "cannot be given together with --acme-dns")
     swarm_ca, domains = fields.flag("SwarmCA"), read_domains(fields)
     if domains and not swarm_ca:
         raise SpecError("--domain", "needs --swarm-ca")
@@ -54,17 +62,20 @@ def read_issuers(fields: Fields) -> Issuers:
         roots=roots,
         swarm_ca=swarm_ca,
         domains=domains,
+        dns_secret=dns_secret,
+        dns_by_hub=by_hub,
+        binding_secret=binding_secret,
     )
 
 
-def read_domains(fields: Fields) -> tuple[str, ...]:
+def read_domains(fields: Fields, key: str = "Domains", flag: str = "--domain") -> tuple[str, ...]:
     """Raises SpecError."""
-    domains = [text.lower().removeprefix("*.").strip(".") for text in fields.texts("Domains")]
+    domains = [text.lower().removeprefix("*.").strip(".") for text in fields.texts(key)]
     if len(domains) > DOMAINS_MAX:
-        raise SpecError("--domain", f"at most {DOMAINS_MAX} can be given")
+        raise SpecError(flag, f"at most {DOMAINS_MAX} can be given")
     for domain in domains:
         if not is_host(domain) or is_address(domain) or "*" in domain:
-            raise SpecError("--domain", f"{domain[:60]!r} is not a domain, such as example.com")
+            raise SpecError(flag, f"{domain[:60]!r} is not a domain, such as example.com")
     return tuple(dict.fromkeys(domains))
 
 
@@ -83,15 +94,22 @@ def write_issuers(issuers: Issuers) -> dict[str, Any]:
         "ACMEEmail": issuers.email,
         "ACMEDirectory": issuers.directory,
         "ACMERoots": issuers.roots,
+        "ACMEDNS": issuers.dns_secret,
+        "ACMEDNSHub": issuers.dns_by_hub,
+        "ACMEEAB": issuers.binding_secret,
         "SwarmCA": issuers.swarm_ca,
         "Domains": list(issuers.domains),
     }
     return {key: value for key, value in document.items() if value}
 
 
-def missing_library() -> str:
-    """Say how to install the library for ACME on this node; "" if it is there."""
-    if find_spec("acme") is not None:
+def uses_dns(issuers: Issuers) -> bool:
+    return bool(issuers.dns_secret) or issuers.dns_by_hub
+
+
+def missing_library(*, with_dns: bool = False) -> str:
+    """Say how to install the libraries for ACME on this node; "" if they are there."""
+    if all(map(find_spec, ("acme", "lexicon") if with_dns else ("acme",))):
         return ""
     return (
         f"ACME needs a library on each manager: `{sys.executable} -m pip install 'swarmlet[acme]'`"
@@ -103,6 +121,11 @@ def is_host(host: str) -> bool:
     return len(host) <= 253 and _HOST.fullmatch(host) is not None
 
 
+def is_too_wide(host: str) -> bool:
+    """Clients take no certificate for a wildcard such as `*.lan`."""
+    return host.startswith("*.") and host.count(".") < 2
+
+
 def is_within(host: str, domain: str) -> bool:
     return host == domain or host.endswith(f".{domain}")
 
@@ -112,14 +135,16 @@ def is_address(host: str) -> bool:
     return host.rpartition(".")[2].isdecimal()
 
 
-def why_not_by_acme(host: str, directory: str) -> str:
-    """Why to ask that CA for *host* would be in vain; "" if it would not."""
+def why_not_by_acme(host: str, issuers: Issuers) -> str:
+    """Why to ask the CA for *host* would be in vain; "" if it would not."""
     top = host.rpartition(".")[2]
-    if host.startswith("*."):
-        return "HTTP-01 cannot validate a wildcard"
+    if is_too_wide(host):
+        return TOO_WIDE
+    if host.startswith("*.") and not uses_dns(issuers):
+        return "HTTP-01 cannot validate a wildcard, but --acme-dns can"
     if is_address(host):
         return "certificates for addresses are not ordered"
-    is_public_ca = (urlsplit(directory).hostname or "").endswith(".letsencrypt.org")
+    is_public_ca = (urlsplit(issuers.directory).hostname or "").endswith(".letsencrypt.org")
     if is_public_ca and (top == host or top in ("arpa", *PRIVATE_DOMAINS)):
         return "Let's Encrypt issues only for public names"
     return ""

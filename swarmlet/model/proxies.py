@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.model.issuers import is_host, read_domains, read_issuers, write_issuers
+from swarmlet.model.issuers import is_host, read_domains, read_issuers, uses_dns, write_issuers
 from swarmlet.model.objects import Issuers, Node, Proxy
 from swarmlet.model.specs import Role
 
@@ -71,7 +71,7 @@ def read_proxy(name: str, document: Any) -> Proxy:
         raise SpecError("--listen-tls", "needs another port than --listen")
     if proxy.issuers.has_any and not proxy.listen_tls:
         raise SpecError("--listen-tls", "is empty, so certificates would not be used")
-    if proxy.issuers.directory and not proxy.listen:
+    if proxy.issuers.directory and not (proxy.listen or uses_dns(proxy.issuers)):
         raise SpecError("--listen", "is empty, but an ACME CA validates hosts by HTTP at port 80")
     if proxy.node_label.startswith("=") or len(proxy.node_label) > 512:
         raise SpecError("--node-label", "is not KEY or KEY=VALUE")

@@ -13,17 +13,19 @@ from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import InternalError, InvalidSignature, UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, padding, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
-from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.hashes import MD5, SHA1, SHA256
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from swarmlet.files.textfiles import certificates
+from swarmlet.model.issuers import is_too_wide
 
 #: Clients verify no longer chains, and Go's no larger keys.
 CHAIN_MAX, RSA_BITS_MAX = 10, 8192
-#: The curves that TLS 1.3 has.
-CURVES = ec.SECP256R1, ec.SECP384R1, ec.SECP521R1
+#: The curves that browsers take. Chromium takes neither P-521 nor Ed25519.
+CURVES = ec.SECP256R1, ec.SECP384R1
 
 #: It may stand behind the certificates, where the reader does not look for it.
 _KEY = re.compile(rb"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----.*", re.DOTALL)
@@ -44,23 +46,48 @@ class Validity(NamedTuple):
         return self.start <= now < self.end
 
 
-def read_validity(pem: bytes, *, with_addresses: bool = False) -> Validity:
+def read_validity(pem: bytes) -> Validity:
     """Check that the key belongs to the first certificate, and return what that is good for."""
-    return _read(_text_of(pem).encode(), with_addresses)[0]
+    return _read(_text_of(pem).encode())[0]
 
 
 def check_new(pem: bytes) -> Validity:
-    """As read_validity(), and refuse also what clients would not take."""
-    validity, chain, key = _read(_text_of(pem).encode(), False)
-    is_common = isinstance(
-        key, rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey
-    ) or (isinstance(key, ec.EllipticCurvePrivateKey) and isinstance(key.curve, CURVES))
-    if not is_common:
-        raise ValueError("has a kind of key that clients do not take; use RSA, P-256 or P-384")
+    """As read_validity(), and refuse also what browsers would not take.
+
+    Those that an earlier release has stored are still served, since other clients may take them.
+    """
+    validity, chain, key = _read(_text_of(pem).encode())
+    is_curve = isinstance(key, ec.EllipticCurvePrivateKey) and isinstance(key.curve, CURVES)
+    is_rsa = chain[0].public_key_algorithm_oid == x509.PublicKeyAlgorithmOID.RSAES_PKCS1_v1_5
+    if not (is_curve or is_rsa):
+        raise ValueError("has a kind of key that browsers do not take; use RSA, P-256 or P-384")
     if len(chain) > CHAIN_MAX:
         raise ValueError(f"has {len(chain)} certificates; a chain has at most {CHAIN_MAX}")
     _check_order(chain)
+    _check_for_browsers(chain[0], validity.hosts)
     return validity
+
+
+def _check_for_browsers(certificate: x509.Certificate, hosts: tuple[str, ...]) -> None:
+    extensions = {type(one.value): one.value for one in certificate.extensions}
+    if x509.SubjectAlternativeName not in extensions:
+        raise ValueError(
+            "has no subjectAltName, and browsers ignore the common name; "
+            f"`openssl req -addext subjectAltName=DNS:{hosts[0][:80]}` adds one"
+        )
+    if is_too_wide(hosts[0]):
+        raise ValueError(f"is for {hosts[0][:80]}, but browsers need two labels after `*.`")
+    purposes, usage = extensions.get(x509.ExtendedKeyUsage), extensions.get(x509.KeyUsage)
+    if purposes is not None and ExtendedKeyUsageOID.SERVER_AUTH not in purposes:
+        raise ValueError("is not for servers: its extendedKeyUsage lacks serverAuth")
+    if usage is not None and not usage.digital_signature:
+        raise ValueError("has a keyUsage without digitalSignature, which browsers need")
+    try:
+        digest = certificate.signature_hash_algorithm
+    except _UNREADABLE:
+        digest = None
+    if digest is None or isinstance(digest, MD5 | SHA1):
+        raise ValueError("has a signature that browsers do not take; use RSA or ECDSA with SHA-256")
 
 
 def fingerprint(pem: bytes) -> str:
@@ -81,16 +108,14 @@ def _text_of(pem: bytes) -> str:
     return text
 
 
-def _read(
-    data: bytes, with_addresses: bool
-) -> tuple[Validity, list[x509.Certificate], PrivateKeyTypes]:
+def _read(data: bytes) -> tuple[Validity, list[x509.Certificate], PrivateKeyTypes]:
     try:
         # Browsers take what the library warns of, such as the serial number 0.
         with warnings.catch_warnings(action="ignore"):
             chain = x509.load_pem_x509_certificates(data)
             first = chain[0]
             first.public_key()
-            hosts = tuple(host.lower() for host in _names_of(first, with_addresses))
+            hosts = tuple(host.lower() for host in _names_of(first))
             start, end = first.not_valid_before_utc, first.not_valid_after_utc
     except _UNREADABLE:
         raise ValueError("has no certificate that can be read") from None
@@ -105,7 +130,8 @@ def _read(
         if not _can_sign(key):
             raise ValueError("has a private key that is damaged")
     if not hosts:
-        raise ValueError("is for no host: its certificate has no DNS names")
+        raise ValueError("is for no host: its certificate has no DNS name and no address")
+    hosts = tuple(host for host in hosts if not is_too_wide(host)) or hosts
     return Validity(hosts, start.timestamp(), end.timestamp()), chain, key
 
 
@@ -153,11 +179,11 @@ def _can_sign(key: rsa.RSAPrivateKey) -> bool:
     return True
 
 
-def _names_of(certificate: x509.Certificate, with_addresses: bool) -> list[str]:
+def _names_of(certificate: x509.Certificate) -> list[str]:
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         common = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
         return [str(name.value) for name in common]
-    addresses = names.get_values_for_type(x509.IPAddress) if with_addresses else []
+    addresses = names.get_values_for_type(x509.IPAddress)
     return [*names.get_values_for_type(x509.DNSName), *map(str, addresses)]

@@ -195,6 +195,21 @@ INGRESS = (
         "acme_ca", "ACMERoots", TEXT, "Root that signs that CA's own HTTPS, PEM.", metavar="PATH"
     ),
     Setting(
+        "acme_dns",
+        "ACMEDNS",
+        TEXT,
+        "Validate by DNS-01, also wildcards, with the DNS provider's settings in this secret.",
+        metavar="SECRET",
+    ),
+    Setting("acme_dns_hub", "ACMEDNSHub", SWITCH, "Validate by DNS-01 through the fleet's hub."),
+    Setting(
+        "acme_eab",
+        "ACMEEAB",
+        TEXT,
+        "A secret with kid= and hmac_key= for the CA's external account binding.",
+        metavar="SECRET",
+    ),
+    Setting(
         "swarm_ca",
         "SwarmCA",
         SWITCH,

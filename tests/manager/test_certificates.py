@@ -7,11 +7,12 @@ import time
 
 import pytest
 
-from swarmlet.cluster.state import SCHEMA
+from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.identity import siteca
 from swarmlet.manager import certificates, routing
 from swarmlet.manager.certificates import DAY, HOUR, MINUTE, Action
+from swarmlet.manager.errors import BadRequest
 from swarmlet.model import CERTIFICATE, AcmeOrder, HostCertificate, IssuerKey, Proxy, Secret, Table
 from swarmlet.model.issuers import SWARM_CA
 from swarmlet.model.proxies import INGRESS, read_proxy, write_proxy
@@ -30,6 +31,7 @@ class Site(World):
         super().__init__(1)
         (node,) = self.state.nodes.values()
         self.write(dataclasses.replace(node, facts=dataclasses.replace(node.facts, schema=SCHEMA)))
+        self.write(dataclasses.replace(self.state.cluster, level=SCHEMA))
         self.add_network("ingress", ingress=True)
         self.shop = self.add_service(dataclasses.replace(service_spec(), labels={LABEL: routes}))
         self.enable(**settings)
@@ -58,6 +60,14 @@ class Site(World):
 
     def sign(self, now: float = NOW) -> None:
         self.write(certificates.signed(self.row, siteca.sign(*ROOT, [SHOP], now)))
+
+    def advise(self, start: float, end: float) -> None:
+        self.write(certificates.advised(self.row, NOW + start * DAY, NOW + end * DAY))
+
+    def renew(self, *hosts: str) -> None:
+        self.now, draft = NOW, Draft(self.state)
+        certificates.force_renewal(hosts, self.view, draft)
+        self.commit(draft.change())
 
     def served(self) -> list[bytes]:
         return [one.data for one in routing.proxy_secrets(self.state).values()]
@@ -113,7 +123,7 @@ def test_failures_stay_below_five_an_hour_and_never_end_the_attempts() -> None:
         times.append(step.due)
     assert all(fifth - first > HOUR for first, fifth in zip(times, times[4:], strict=False))
     assert times[1] - times[0] == 2 * MINUTE
-    assert times[-1] - times[-2] == 6 * HOUR
+    assert times[-1] - times[-2] == DAY
     site.issue(times[-1])
     assert (site.row.failures, site.row.error) == (0, "")
 
@@ -185,6 +195,9 @@ def test_a_certificate_that_is_not_needed_is_kept_unserved_until_it_ends() -> No
         ({**ACME, "ACMEDirectory": "https://[ca"}, "--acme-directory"),
         ({**ACME, "ACMERoots": "x" * 20_000}, "--acme-ca"),
         ({**ACME, "Listen": ""}, "--listen"),
+        ({"ACMEDNS": "dns"}, "--acme-dns"),
+        ({"ACMEEAB": "eab"}, "--acme-eab"),
+        ({**ACME, "ACMEDNS": "dns", "ACMEDNSHub": True}, "--acme-dns-hub"),
         ({"SwarmCA": True, "ListenTLS": ""}, "--listen-tls"),
     ],
 )
@@ -194,7 +207,7 @@ def test_settings_that_cannot_work_are_refused(settings: dict[str, object], flag
 
 
 def test_the_settings_are_shown_as_they_were_given() -> None:
-    proxy = Site(SHOP, **ACME, SwarmCA=True, ACMERoots="x").proxy
+    proxy = Site(SHOP, **ACME, SwarmCA=True, ACMERoots="x", ACMEDNS="a", ACMEEAB="b").proxy
     assert read_proxy(INGRESS, write_proxy(proxy)).issuers == proxy.issuers
 
 
@@ -204,3 +217,50 @@ def test_an_invalid_route_is_refused_unless_it_is_stored_already() -> None:
     routing.check_label(stored.spec, stored)
     with pytest.raises(SpecError, match="is not a route"):
         routing.check_label(stored.spec)
+
+
+def test_dns_validates_wildcards_and_needs_no_port_80() -> None:
+    site = Site("*.example.com, *.com", **ACME, ACMEDNS="dns", Listen="")
+    assert site.due() == {"*.example.com": Action.ORDER}
+
+
+def test_the_swarms_ca_signs_no_wildcard_that_clients_refuse() -> None:
+    site = Site("*.lan, *.shop.lan", SwarmCA=True)
+    assert (site.due(), certificates.left_out(site.state, NOW)) == ({"*.shop.lan": Action.SIGN}, [])
+    site.write(certificates.signed(HostCertificate(id="*.lan"), siteca.sign(*ROOT, ["*.lan"], NOW)))
+    assert site.due()["*.lan"] is Action.FORGET, "an earlier release has signed it"
+
+
+def test_the_cas_advice_moves_the_renewal_but_not_to_the_very_end() -> None:
+    site = Site(SHOP, **ACME)
+    site.issue()
+    assert certificates.advisable(site.state, NOW) == [site.row]
+    assert certificates.advisable(site.state, NOW + 89 * DAY) == []
+    for start, end, not_yet, due in (70, 72, 69, 72), (200, 300, 78, 80), (-2, -1, -3, 0):
+        site.advise(start, end)
+        assert site.due(NOW + not_yet * DAY) == {}
+        assert site.due(NOW + due * DAY) == {SHOP: Action.ORDER}
+    site.issue()
+    site.advise(-2, -1)
+    assert site.due(NOW + DAY) == {}, "a CA that always says so gets no order after the other"
+
+
+def test_a_renewal_on_request_ends_a_pause_unless_the_ca_has_asked_for_it() -> None:
+    site = Site(f"{SHOP}, till.lan", **ACME)
+    site.issue()
+    with pytest.raises(BadRequest, match=r"gives till\.lan a certificate"):
+        site.renew(SHOP, "till.lan")
+    for is_limited in False, False, True:
+        site.renew()
+        assert (site.due(), site.served()) == ({SHOP: Action.ORDER}, [site.row.pem])
+        assert certificates.renewing(site.state, NOW) == {SHOP: True}
+        site.refuse(is_limited=is_limited)
+    site.renew(SHOP)
+    assert (site.due(), certificates.renewing(site.state, NOW)) == ({}, {SHOP: False})
+
+    site = Site(SHOP, SwarmCA=True)
+    site.sign()
+    site.renew()
+    assert site.due() == {SHOP: Action.SIGN}
+    site.sign()
+    assert site.due() == {}

@@ -1,23 +1,26 @@
-"""The two steps of an order: place it, and finish it once every ingress answers its challenge.
+"""The two steps of an order: place it, and finish it once its challenge can be answered.
 
 Finishing goes by the status that the CA reports, so it can be repeated from any point.
 """
 
 from __future__ import annotations
 
+import base64
 import http.client
 import ssl
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
-from datetime import UTC
+from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from typing import Any
 
 import requests
 from acme import challenges, client, crypto_util, errors, messages
+from cryptography import x509
 from josepy.errors import Error as JoseError
+from josepy.json_util import field
 from josepy.jwa import ES256
 from josepy.jwk import JWK
 from requests.adapters import HTTPAdapter
@@ -36,6 +39,45 @@ NONCE_TRIES = 5
 
 class _OrderFailed(Exception):
     """The order cannot lead to a certificate any more."""
+
+
+class _NewOrder(messages.NewOrder):
+    """A CA exempts the order from its rate limits if it names the certificate that it replaces."""
+
+    replaces: str = field("replaces", omitempty=True)
+
+
+def ask_renewals(request: dict[str, Any]) -> dict[str, Any]:
+    """Return the Window and the RetryAfter of each host of Certificates that has one (RFC 9773)."""
+    found: dict[str, Any] = {}
+    faults = errors.Error, JoseError, ValueError, LookupError, TypeError
+    with suppress(*faults, OSError):
+        network = _Network(request["AccountKey"], request["CA"])
+        base = network.get(request["Directory"]).json()["renewalInfo"].rstrip("/")
+        for host, pem in request["Certificates"].items():
+            with suppress(*faults):
+                answer = network.get(f"{base}/{_identifier_of(pem)}")
+                window = answer.json()["suggestedWindow"]
+                start, end = (datetime.fromisoformat(window[key]) for key in ("start", "end"))
+                if start < end:
+                    wait = _seconds_in(answer.headers.get("Retry-After", ""))
+                    found[host] = {
+                        "Window": [start.timestamp(), end.timestamp()],
+                        "RetryAfter": wait,
+                    }
+    return {"Hosts": found}
+
+
+def _identifier_of(pem: str) -> str:
+    """The issuer's key identifier and the serial number as in DER. Raises ValueError."""
+    certificate = x509.load_pem_x509_certificate(pem.encode())
+    issuers = (one.value for one in certificate.extensions)
+    key = next((one for one in issuers if isinstance(one, x509.AuthorityKeyIdentifier)), None)
+    if key is None or not key.key_identifier:
+        raise ValueError("it does not name its issuer's key")
+    serial = certificate.serial_number
+    parts = key.key_identifier, serial.to_bytes(serial.bit_length() // 8 + 1, signed=True)
+    return ".".join(base64.urlsafe_b64encode(part).decode().rstrip("=") for part in parts)
 
 
 def take_step(request: dict[str, Any]) -> dict[str, Any]:
@@ -63,7 +105,8 @@ def take_step(request: dict[str, Any]) -> dict[str, Any]:
 
 def _explain(exc: BaseException, directory: str, status: int) -> str:
     if isinstance(exc, messages.Error):
-        return f"the CA says: {exc.detail or exc}"
+        advice = "; --acme-eab gives that" if exc.code == "externalAccountRequired" else ""
+        return f"the CA says: {exc.detail or exc}{advice}"
     if isinstance(exc, TimeoutError):
         return str(exc)
     if not isinstance(exc, requests.RequestException):
@@ -128,11 +171,22 @@ class _Session:
         directory = client.ClientV2.get_directory(request["Directory"], network)
         self._client = client.ClientV2(directory, network)
         self._csr = crypto_util.make_csr(request["Key"].encode(), [request["Host"]])
-        self._log_in(request["Email"])
+        self._by_dns = bool(request.get("ByDNS"))
+        self._log_in(request["Email"], request.get("Binding"))
 
-    def _log_in(self, email: str) -> None:
+    def _log_in(self, email: str, binding: dict[str, str] | None) -> None:
         new = messages.NewRegistration.from_data(email=email, terms_of_service_agreed=True)
         try:
+            if binding:
+                with suppress(messages.Error):  # some CAs take a binding only once
+                    self._client.new_account(messages.NewRegistration(only_return_existing=True))
+                assert self._network.key is not None
+                key, directory = self._network.key.public_key(), self._client.directory
+                hmac_key = binding["hmac_key"].translate(str.maketrans("+/", "-_", "="))
+                bound = messages.ExternalAccountBinding.from_data(
+                    key, binding["kid"], hmac_key, directory
+                )
+                new = new.update(external_account_binding=bound)
             self._client.new_account(new)
         except errors.ConflictError as exc:  # the CA knows the key
             assert self._network.last is not None
@@ -143,20 +197,31 @@ class _Session:
                 self._client.update_registration(account, known.update(contact=new.contact))
 
     def place(self) -> dict[str, Any]:
-        order = self._client.new_order(self._csr)
-        token = answer = ""
-        for authorization in order.authorizations:
-            if authorization.body.status == messages.STATUS_PENDING:
-                challenge = _http_challenge(authorization.body).chall
-                token, answer = challenge.encode("token"), challenge.validation(self._network.key)
-        return {"Order": order.uri, "Token": token, "Answer": answer}
+        placed, token, answer = self._new_order(), "", ""
+        for url in messages.Order.from_json(placed.json()).authorizations:
+            authorization = messages.Authorization.from_json(self._post(url).json())
+            if authorization.status == messages.STATUS_PENDING:
+                challenge = self._challenge_of(authorization).chall
+                token = "" if self._by_dns else challenge.encode("token")
+                answer = challenge.validation(self._network.key)
+        return {"Order": placed.headers.get("Location"), "Token": token, "Answer": answer}
+
+    def _new_order(self) -> requests.Response:
+        directory, old = self._client.directory, self._request.get("Replaces")
+        names = [messages.Identifier(typ=messages.IDENTIFIER_FQDN, value=self._request["Host"])]
+        if old and "renewalInfo" in directory.to_partial_json():
+            # The CA refuses that if an order which has failed since has named it already.
+            with suppress(messages.Error, errors.ConflictError, ValueError):
+                replacing = _NewOrder(identifiers=names, replaces=_identifier_of(old))
+                return self._post(directory["newOrder"], replacing)
+        return self._post(directory["newOrder"], messages.NewOrder(identifiers=names))
 
     def finish(self) -> dict[str, Any]:
         url = self._request["Order"]
         for _ in self._polls():
-            order = messages.Order.from_json(self._get(url).json())
+            order = messages.Order.from_json(self._post(url).json())
             if order.status == messages.STATUS_VALID:
-                return {"Chain": self._get(order.certificate).text}
+                return {"Chain": self._post(order.certificate).text}
             if order.status == messages.STATUS_READY:
                 resource = messages.OrderResource(body=order, uri=url, csr_pem=self._csr)
                 self._client.begin_finalization(resource)
@@ -180,21 +245,31 @@ class _Session:
                 return
             time.sleep(pause)  # noqa: TID251 (a process of its own)
 
-    def _get(self, url: str) -> requests.Response:
-        return self._network.post(url, None, new_nonce_url=self._client.directory["newNonce"])
+    def _post(self, url: str, body: messages.NewOrder | None = None) -> requests.Response:
+        """Without a body, that is how ACME reads."""
+        return self._network.post(url, body, new_nonce_url=self._client.directory["newNonce"])
 
     def _authorize(self, url: str) -> None:
         """Have the CA validate the host, unless it has begun to. Raises _OrderFailed."""
-        authorization = messages.Authorization.from_json(self._get(url).json())
+        authorization = messages.Authorization.from_json(self._post(url).json())
         if authorization.status == messages.STATUS_PENDING:
-            challenge = _http_challenge(authorization)
+            challenge = self._challenge_of(authorization)
             if challenge.status == messages.STATUS_PENDING:
-                self._wait_answered(challenge.chall.encode("token"))
+                if not self._by_dns:
+                    self._wait_answered(challenge.chall.encode("token"))
                 self._client.answer_challenge(challenge, challenge.response(self._network.key))
         elif authorization.status != messages.STATUS_VALID:
             reasons = (one.error.detail for one in authorization.challenges if one.error)
             reason = next(reasons, f"the authorization is {authorization.status.name}")
-            raise _OrderFailed(f"the CA could not validate the host at port 80: {reason}")
+            where = "in DNS" if self._by_dns else "at port 80"
+            raise _OrderFailed(f"the CA could not validate the host {where}: {reason}")
+
+    def _challenge_of(self, authorization: messages.Authorization) -> messages.ChallengeBody:
+        kind = challenges.DNS01 if self._by_dns else challenges.HTTP01
+        for challenge in authorization.challenges:
+            if isinstance(challenge.chall, kind):
+                return challenge
+        raise _OrderFailed(f"the CA offers no {kind.typ.upper()} challenge for this host")
 
     def _wait_answered(self, token: str) -> None:
         """A failed validation counts against a rate limit, so wait for each node's ingress first.
@@ -209,13 +284,6 @@ class _Session:
 
         with ThreadPoolExecutor(PROBES_AT_ONCE) as pool:
             list(pool.map(wait, self._request["Ingresses"]))
-
-
-def _http_challenge(authorization: messages.Authorization) -> messages.ChallengeBody:
-    for challenge in authorization.challenges:
-        if isinstance(challenge.chall, challenges.HTTP01):
-            return challenge
-    raise _OrderFailed("the CA offers no HTTP-01 challenge for this host")
 
 
 def _answers(address: str, port: int, host: str, token: str) -> bool:

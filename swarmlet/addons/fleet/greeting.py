@@ -5,6 +5,7 @@
     {"Action": "link"}, with the site's certificate            {}, and then HTTP/2
     {"Action": "images"}, likewise, from a rehearsal           {}, and then HTTP/2 for blobs alone
     {"Action": "probe"}, likewise, before a take-over          {"Alive", "Takeover"}
+    {"Action": "dns", "Change"}, likewise, for ACME            {"IsVisible"}
     {"Action": "escrow", "Key" or "Access"}, likewise          {}
     {"Action": "enroll" or "package"}, from a blank machine    see machines.py
 

@@ -75,6 +75,8 @@ class Site:
     takeover: int = 0
     original_until: float = 0.0
     rehearsals: dict[trio.CancelScope, None] = field(default_factory=dict)
+    #: One change at a time, so that a site cannot keep the others waiting.
+    changing_dns: trio.Lock = field(default_factory=trio.Lock)
 
     async def signal(self, path: str) -> bool:
         """Open a stream without content on each link. Return whether the site answers."""
@@ -119,6 +121,7 @@ class Hub:
         self._strangers: dict[trio.CancelScope, None] = {}
         self._loading = trio.Lock()
         self._asking = trio.CapacityLimiter(4)  # strangers must not keep the daemon busy
+        self._changing_dns = trio.CapacityLimiter(4)  # each is a process
         self._machines = machines.Machines(daemon, credentials["Key"], self._load_sites)
         self._keep(credentials)
 
@@ -209,6 +212,10 @@ class Hub:
                     ("backup-access", "Access") if "Access" in request else ("recovery-key", "Key")
                 )
                 await self._store(site, name, {part: request.get(part)})
+            elif action == "dns":
+                async with site.changing_dns, self._changing_dns:
+                    path = f"/swarmlet/fleet/sites/{site.name}/dns"
+                    answer = await self._daemon.ask("POST", path, request.get("Change") or {})
             elif action != "link":
                 answer = {"Error": "the hub does not know this request; upgrade it"}
         except ClientError as exc:

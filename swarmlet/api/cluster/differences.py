@@ -119,10 +119,12 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             return row.id, {**row.settings, **timing, **hidden, **grants}
         case Fleet():
             settings = {"Addresses": list(row.addresses), "ViewOnly": row.view_only}
+            settings |= {"DNSSecret": row.dns_secret} if row.dns_secret else {}
             return row.site or "hub", settings | {"JoinTokens": _Hidden(row.token_key)}
         case FleetSite():
             variables = {name: _Hidden(value) for name, value in row.variables.items()}
             settings = {"Labels": dict(row.labels), "Variables": variables}
+            settings |= {"Domains": dict.fromkeys(row.domains, "granted")} if row.domains else {}
             return row.id, settings | ({"Takeover": row.takeover} if row.takeover else {})
         case FleetToken():
             limits = {"Site": row.site, "Labels": dict(row.labels), "Uses": row.uses_max or None}

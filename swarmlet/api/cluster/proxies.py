@@ -7,6 +7,7 @@ GET /swarmlet/proxies/{name}/state       for the leader: its state on this node
 GET /swarmlet/ingress/ca                 the root of the swarm's CA for web sites
 POST /swarmlet/ingress/ca/rotate         replace that root, with an `Overlap`
 POST /swarmlet/ingress/ca/finish         end the overlap now
+POST /swarmlet/ingress/renew             get new certificates for the `Hosts`, or for all
 GET /swarmlet/routes                     the routed services and their tasks, as this node has them
 POST /swarmlet/routes/follow             the same whenever it changes (101; daemon/proxyfeed.py)
 POST /swarmlet/functions/{id}/scale      for a gateway, also on a worker: change a function's size
@@ -39,7 +40,7 @@ from swarmlet.manager.errors import ControlError
 from swarmlet.manager.kinds import Delete
 from swarmlet.manager.view import View
 from swarmlet.model import Node, NodeId, Proxy, Replicated, Role, Table
-from swarmlet.model.issuers import missing_library
+from swarmlet.model.issuers import missing_library, uses_dns
 from swarmlet.model.proxies import (
     DASHBOARD,
     FUNCTIONS,
@@ -57,10 +58,13 @@ lazy from swarmlet.manager.certificates import (
     dashboard_certificate,
     describe,
     expiries,
+    force_renewal,
     has_dashboard_names,
     left_out,
+    renewing,
 )
-lazy from swarmlet.model.servercertificates import fingerprint, read_validity
+lazy from swarmlet.model.acmesecrets import read_binding, read_provider
+lazy from swarmlet.model.servercertificates import check_new, fingerprint, read_validity
 
 _PATH = "/swarmlet/proxies/{name}"
 #: Seconds that a node has to tell its state, besides the round trips.
@@ -87,8 +91,11 @@ def checked(call: Call, name: str, document: Any) -> Proxy:
         levels.require(call.view.state, levels.RELEASE_1_1, "domains for the swarm's CA")
     if proxy.certificate:
         _check_certificate(call, proxy)
-    if proxy.issuers.directory and (missing := missing_library()):
+    with_dns = bool(proxy.issuers.dns_secret)
+    if proxy.issuers.directory and (missing := missing_library(with_dns=with_dns)):
         raise ApiError(400, missing)
+    if uses_dns(proxy.issuers) or proxy.issuers.binding_secret:
+        _check_acme_secrets(call, proxy)
     if proxy.issuers.roots:
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(
@@ -99,14 +106,32 @@ def checked(call: Call, name: str, document: Any) -> Proxy:
     return proxy
 
 
+def _check_acme_secrets(call: Call, proxy: Proxy) -> None:
+    state, issuers = call.view.state, proxy.issuers
+    levels.require(state, levels.RELEASE_1_1, "DNS challenges and account bindings")
+    fleet = state.find(Table.FLEET, "fleet")
+    if issuers.dns_by_hub and not (fleet and fleet.site):
+        raise SpecError("--acme-dns-hub", "works only on a site of a fleet; else use --acme-dns")
+    for flag, name, read in (
+        ("--acme-dns", issuers.dns_secret, read_provider),
+        ("--acme-eab", issuers.binding_secret, read_binding),
+    ):
+        try:
+            if name:
+                read(state.rows(Table.SECRET).values(), name)
+        except ValueError as exc:
+            raise SpecError(flag, f"the secret {name[:70]} {exc}") from None
+
+
 def _check_certificate(call: Call, proxy: Proxy) -> None:
     try:
         pem = dashboard_certificate(call.view.state, proxy)
     except ValueError as exc:
         advice = "create it with `cat chain.pem key.pem | swarmlet secret create NAME -`"
         raise SpecError("--certificate", f"{exc}; {advice}") from None
+    before = call.view.state.find(Table.PROXY, proxy.id)
     try:
-        read_validity(pem, with_addresses=True)
+        (read_validity if before and before.certificate == proxy.certificate else check_new)(pem)
     except ValueError as exc:
         raise SpecError("--certificate", f"the secret {proxy.certificate} {exc}") from None
 
@@ -127,6 +152,7 @@ async def inspect(call: Call) -> Answer:
             {"Host": host, "Error": error, "NextTry": timestamp(next_try) if next_try else ""}
             for host, error, next_try in describe(view.state, proxy, view.now)
         ]
+        document["Renewing"] = renewing(view.state, view.now)
     if name == INGRESS:
         ends = expiries(view.state)
         document["ValidUntil"] = {host: timestamp(end) for host, end in ends.items()}
@@ -140,7 +166,7 @@ def _dashboard_certificate(call: Call, proxy: Proxy) -> dict[str, Any]:
     with suppress(ValueError):
         pem = dashboard_certificate(call.view.state, proxy)
         if proxy.certificate or has_dashboard_names(call.view.state, pem):
-            hosts = read_validity(pem, with_addresses=True).hosts
+            hosts = read_validity(pem).hosts
             return {"Hosts": list(hosts), "Fingerprint": fingerprint(pem)}
     return {}
 
@@ -219,6 +245,13 @@ async def finish_rotation(call: Call) -> None:
     await call.control.change(webroots.finish)
 
 
+async def renew(call: Call) -> None:
+    fields = Fields(await call.request.body.json())
+    hosts = [host.lower() for host in fields.texts("Hosts")]
+    fields.done()
+    await call.control.change(partial(force_renewal, hosts))
+
+
 def _state_here(call: Call, name: str) -> dict[str, Any]:
     proxy, error = call.node.proxies.state_of(name)
     state = "starting" if error is None else "failed" if error else "running"
@@ -292,6 +325,7 @@ ROUTES = (
     Route("GET", "/swarmlet/ingress/ca", root_certificate, Right.MANAGE, VIEWER),
     Route("POST", "/swarmlet/ingress/ca/rotate", Once(rotate_root, 204), Right.MANAGE),
     Route("POST", "/swarmlet/ingress/ca/finish", Once(finish_rotation, 204), Right.MANAGE),
+    Route("POST", "/swarmlet/ingress/renew", Once(renew, 204), Right.MANAGE),
     Route("GET", "/swarmlet/routes", routes, Right.HOST, replace(VIEWER, secret_flag="secrets")),
     Route("POST", "/swarmlet/routes/follow", follow, Right.HOST),
     Route("POST", "/swarmlet/functions/{id}/scale", scale_function, Right.OWN),

@@ -6,6 +6,7 @@
     machines.py       enrollment files and blank machines; manager/approvals.py has the rules
     machineorders.py  what an approved machine is to do next
     recoverykeys.py   the keys that open the sealed managers of sites
+    dns.py            the DNS-01 challenges of sites, and the domains that each is granted
     tunnels.py        the API of a site, through the hub
     deployments.py    the stacks that the hub gives to its sites; manager/rollouts.py has the rules
     upgrades.py       the releases of swarmlet that it gives to them in the same way

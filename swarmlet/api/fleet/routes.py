@@ -18,6 +18,7 @@ from dataclasses import replace
 
 from swarmlet.api.fleet import (
     deployments,
+    dns,
     images,
     machines,
     processclient,
@@ -229,6 +230,7 @@ ROUTES = (
     *machines.ROUTES,
     *recoverykeys.ROUTES,
     *sitebackups.ROUTES,
+    *dns.ROUTES,
     *tunnels.ROUTES,
     *deployments.ROUTES,
     *images.ROUTES,

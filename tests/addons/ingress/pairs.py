@@ -4,11 +4,19 @@ from __future__ import annotations
 
 import datetime
 from functools import cache
+from ipaddress import ip_address
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+
+def general_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)
 
 
 @cache
@@ -29,7 +37,7 @@ def pair_of(
         x509.CertificateBuilder(name, name, key.public_key(), number + 1)
         .not_valid_before(now - datetime.timedelta(days=2))
         .not_valid_after(now + datetime.timedelta(days=days))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName(one) for one in hosts]), False)
+        .add_extension(x509.SubjectAlternativeName(map(general_name, hosts)), False)
         .sign(key, hashes.SHA256())
     )
     secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
@@ -44,6 +52,7 @@ def chain(host: str) -> tuple[list[bytes], bytes]:
     keys = [ec.generate_private_key(ec.SECP256R1()) for _ in names]
     certificates = [
         x509.CertificateBuilder(names[by], names[own], keys[own].public_key(), 1, now, now + day)
+        .add_extension(x509.SubjectAlternativeName([x509.DNSName(common[own])]), False)
         .sign(keys[by], hashes.SHA256())
         .public_bytes(Encoding.PEM)
         for own, by in ((0, 1), (1, 2), (2, 2))

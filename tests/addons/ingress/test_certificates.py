@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import ssl
+import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from unittest.mock import patch
@@ -25,7 +26,7 @@ from swarmlet.addons.proxy.loop import Loop
 from swarmlet.addons.proxy.server import Server, open_listener
 from swarmlet.model import CERTIFICATE
 from swarmlet.model.routes import ISSUED
-from swarmlet.model.servercertificates import check_new
+from swarmlet.model.servercertificates import check_new, read_validity
 from tests.addons.ingress.pairs import chain, pair, pair_of
 from tests.identity.damage import each_damaged
 
@@ -52,7 +53,7 @@ async def server(nursery: trio.Nursery) -> tuple[Handshakes, int]:
 
 
 @asynccontextmanager
-async def connect(port: int, host: str) -> AsyncIterator[trio.SSLStream[trio.SocketStream]]:
+async def connect(port: int, host: str | None) -> AsyncIterator[trio.SSLStream[trio.SocketStream]]:
     """As a client that shows what it gets, and trusts anyone."""
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -213,3 +214,57 @@ async def test_an_expired_certificate_does_not_replace_a_valid_one(
     new, old = pair("a.example", number=2, days=-1), pair("a.example", number=1)
     handshakes.take(secrets([("new", b"".join(new)), ("old", b"".join(old))]))
     assert (await greet(port, "a.example"))[1] == 1
+
+
+P256 = "-newkey ec -pkeyopt ec_paramgen_curve:P-256"
+NAMED = "-addext subjectAltName=DNS:a.example"
+
+
+@pytest.mark.parametrize(
+    ("flags", "reason"),
+    [
+        (f"-newkey ec -pkeyopt ec_paramgen_curve:P-521 {NAMED}", "kind of key"),
+        (f"-newkey ed25519 {NAMED}", "kind of key"),
+        (P256, "has no subjectAltName"),
+        (f"{P256} -addext subjectAltName=DNS:*.lan", "two labels"),
+        (f"{P256} {NAMED} -addext extendedKeyUsage=clientAuth", "lacks serverAuth"),
+        (f"{P256} {NAMED} -addext keyUsage=keyCertSign", "without digitalSignature"),
+        (f"{P256} {NAMED} -sha1", "has a signature"),
+    ],
+)
+def test_what_browsers_refuse_is_refused_unless_it_is_stored_already(flags, reason) -> None:
+    words = f"openssl req -x509 -nodes -subj /CN=a.example -keyout - {flags}".split()
+    pem = subprocess.run(words, capture_output=True, check=True).stdout
+    with pytest.raises(ValueError, match=reason):
+        check_new(pem)
+    (handshakes := Handshakes()).take(secrets([("old", pem)]))
+    assert handshakes.has_certificate(read_validity(pem).hosts[0])
+
+
+def test_a_wildcard_that_browsers_ignore_counts_for_no_host() -> None:
+    assert read_hosts(b"".join(pair("*.lan", "hmi.lan"))) == ("hmi.lan",)
+
+
+@pytest.mark.parametrize("between", [b"", b"\xef\xbb\xbf", b"Bag Attributes\r\n"])
+async def test_files_without_a_last_newline_can_be_joined(server, between: bytes) -> None:
+    handshakes, port = server
+    (site, middle, _), key = chain("a.example")
+    for parts in (site, middle, key), (key, site, middle):
+        pem = between.join(part.strip() for part in parts)
+        assert read_hosts(pem) == ("a.example",)
+        handshakes.take(secrets([("joined", pem)]))
+        async with connect(port, "a.example") as stream:
+            assert len(stream._ssl_object.get_unverified_chain()) == 2
+
+
+async def test_a_client_without_sni_gets_the_certificate_of_its_address(server) -> None:
+    handshakes, port = server
+    hosts = ("a.example",), ("b.example", "192.0.2.1"), ("127.0.0.1", "::1")
+    known: list[tuple[str, bytes]] = []
+    for number, names in enumerate(hosts):  # each is a better choice, although it is older
+        known.append((str(number), b"".join(pair(*names, number=number))))
+        assert read_hosts(known[-1][1]) == names
+        handshakes.take(secrets(known))
+        async with connect(port, None) as stream:
+            assert shown(stream)[1] == number
+    assert all(map(handshakes.has_certificate, ("127.0.0.1", "[::1]")))
