@@ -17,6 +17,7 @@ from swarmlet.fields.reader import Fields
 from swarmlet.model import Availability, Cluster, ClusterSpec, LogDriver
 from swarmlet.model.replicatedvolumes import whole_mib
 lazy from swarmlet.manager.rootrotation import RootInfo, is_rotating, newest_root
+lazy from swarmlet.model.enrollment import is_node_name
 
 #: What the docker client sends when no address was given: the daemon's own choice holds.
 LISTEN_DEFAULTS = ("", "0.0.0.0:2377", "0.0.0.0")
@@ -44,7 +45,14 @@ def read_init(body: Any) -> InitRequest:
         availability=fields.choice("Availability", Availability, Availability.ACTIVE),
         spec=_read_init_spec(fields),
         recovers=fields.flag("ForceNewCluster"),
+        name=_node_name(fields),
     )
+
+
+def _node_name(fields: Fields) -> str:
+    if (name := fields.text("Name")) and not is_node_name(name):
+        raise SpecError("Name", "a node's name has up to 63 letters, digits and . _ -")
+    return name
 
 
 def _read_init_spec(fields: Fields) -> ClusterSpec:
@@ -73,6 +81,7 @@ def read_join(body: Any) -> JoinRequest:
         data_path=fields.text("DataPathAddr"),
         witness=witness,
         replace=fields.text("Replace"),
+        name=_node_name(fields),
     )
     if witness and request.replace:
         raise SpecError("Witness", "a replacement takes the role of the old node; leave it out")
