@@ -23,7 +23,7 @@ from swarmlet.docker.units import human_age
 from swarmlet.util.numerals import parse_duration
 from swarmlet.util.texts import shortened
 lazy from swarmlet.files.textfiles import decode
-lazy from swarmlet.model.fleet import UPGRADE
+lazy from swarmlet.model.fleet import REBOOT, REBOOT_REQUIRED, UPGRADE
 lazy from swarmlet.stack.compose.interpolation import read_variables
 
 TYPE_CHECKING = False
@@ -201,6 +201,7 @@ def _row(site: Mapping[str, Any], now: float) -> dict[str, str]:
     # A hub that runs 1.0.0 does not send the next two, nor the state of the settings.
     saved, missing = site.get("LastBackup"), site.get("Missing")
     problems += [", ".join(f"no {what}" for what in missing)] if missing else []
+    problems += [one["Summary"] for one in site["Conditions"] if one["ID"] == REBOOT_REQUIRED]
     return {
         "Name": site["Name"],
         "Verdict": site["Verdict"],
@@ -281,6 +282,7 @@ def _await_orders(app: App, site: str) -> None:
     for _ in looks(app.client, every=0.5):
         orders = app.client.get(f"{PATH}/sites/{site}/orders")
         orders.pop(UPGRADE, None)
+        orders.pop(REBOOT, None)
         if all(one["State"] != "deploying" for one in orders.values()):
             break
     for name, one in orders.items():

@@ -36,14 +36,16 @@ OUTCOMES_OF_1_0 = {"rolling": "", "complete": "succeeded", "rolled back": "succe
 PATIENCE_SECONDS = 120.0
 
 
-def wave_options[F: Callable[..., Any]](function: F) -> F:
+def wave_options[F: Callable[..., Any]](function: F, *, fetches: bool = True) -> F:
     size = Parsed(parse_size, "bytes")
+    limit = option("--bandwidth", type=size, help="Bytes a second that each site may fetch.")
+    plan = "Only check the files, and show the waves." if fetches else "Only show the waves."
     waves = "Sites that have it after each (default: 1,25%,100%)."
     soak = "How long a wave must be healthy (default: 1m)."
     for one in (
         option("-d", "--detach", is_flag=True, help="Do not wait for the rollout."),
-        option("--plan", is_flag=True, help="Only check the files, and show the waves."),
-        option("--bandwidth", type=size, help="Bytes a second that each site may fetch."),
+        option("--plan", is_flag=True, help=plan),
+        *[limit] * fetches,
         option("--soak", type=DURATION, default="1m", help=soak),
         option("--waves", default="1,25%,100%", help=waves),
         option("--now", is_flag=True, help="Do not wait for the sites' maintenance windows."),
@@ -199,7 +201,8 @@ def rollout(
 
     `resume` has the sites that have failed try again. `rollback` returns all sites to the revision
     before. `rm` makes the hub forget the stack, which the sites keep running. The rollout of
-    `fleet upgrade` has the name swarmlet, and that of `fleet configure` swarmlet-settings.
+    `fleet upgrade` has the name swarmlet, that of `fleet configure` swarmlet-settings, and that of
+    `fleet reboot` swarmlet-reboot.
 
     swarmlet fleet rollout status shop
     swarmlet fleet rollout resume shop --skip shop12

@@ -208,6 +208,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "configure": ("fleet_configure:configure", "Roll a site file out to sites, in waves"),
             "deploy": ("fleet_deploy:deploy", "Roll a Compose file out to sites, in waves"),
             "upgrade": ("fleet_upgrade:upgrade", "Upgrade swarmlet on sites, in waves"),
+            "reboot": ("fleet_reboot:reboot", "Reboot the hosts of sites, in waves"),
             "rollout": ("fleet_rollout:rollout", "Show, pause, resume or roll back rollouts"),
             "update": ("fleet:update", "Change the labels and variables of sites"),
             "dns": ("fleet_dns:dns", "Let sites get certificates with the hub's DNS credentials"),

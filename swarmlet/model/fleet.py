@@ -42,6 +42,8 @@ ORIGINAL_SECONDS: Final = 600.0
 STACKS_MAX: Final = 16
 #: The name of the rollout that upgrades swarmlet itself. No stack of a fleet may have it.
 UPGRADE: Final = "swarmlet"
+#: That of a rolling reboot of sites, and the condition of a site whose hosts ask for one.
+REBOOT, REBOOT_REQUIRED = "swarmlet-reboot", "reboot-required"
 #: That of the rollout of the sites' settings, and the condition that somebody has changed those.
 SETTINGS, SETTINGS_DRIFT = "swarmlet-settings", "settings-drift"
 #: The ID of the incident that a site is silent.
@@ -201,6 +203,7 @@ def read_report_untrusted(document: Any) -> dict[str, Any]:
         "Settings": None
         if (settings := fields.child("Settings")) is None
         else _read_stack(settings),
+        "Reboot": None if (reboot := fields.child("Reboot")) is None else _read_stack(reboot),
         "TakesSettings": fields.flag("TakesSettings"),  # a site that runs 1.0.0 does not
         "Drift": _plain(fields.text("Drift"), MESSAGE_CHARACTERS_MAX),
         "Gateway": _plain(fields.text("Gateway"), 64),
@@ -214,6 +217,7 @@ def read_report_untrusted(document: Any) -> dict[str, Any]:
 def rollouts_in(report: Mapping[str, Any]) -> dict[str, Any]:
     """How far a site is with each rollout, by its name. *report* may be empty."""
     own = {UPGRADE: report.get("Upgrade"), SETTINGS: report.get("Settings")}
+    own[REBOOT] = report.get("Reboot")
     return {**report.get("Stacks", {}), **{name: one for name, one in own.items() if one}}
 
 

@@ -27,7 +27,7 @@ def crowded(spec, *others):
 def rebalance(site):
     draft, ids = Draft(site.state), evictions.uneven(site.view, site.state.services.values())
     evictions.start_rebalance(site.view, draft, ids)
-    site.write(*draft.change(term=0).puts)
+    site.commit(draft.change())
     return ids
 
 

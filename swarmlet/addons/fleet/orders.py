@@ -16,7 +16,7 @@ from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError
 from swarmlet.http.upstream import Broken
 from swarmlet.images.reference import is_blob_digest
-from swarmlet.model.fleet import SETTINGS, UPGRADE, rollouts_in
+from swarmlet.model.fleet import REBOOT, SETTINGS, UPGRADE, rollouts_in
 from swarmlet.util.waiting import Notifier
 lazy from swarmlet.addons.fleet.project import Project
 
@@ -96,7 +96,7 @@ class Orders:
             for name, order in own["Orders"].items()
         }
         upgrade, settings = orders.pop(UPGRADE, None), orders.pop(SETTINGS, None)
-        settings = settings if report["TakesSettings"] else None
+        settings, reboot = settings if report["TakesSettings"] else None, orders.pop(REBOOT, None)
         new = {
             name: order
             for name, order in orders.items()
@@ -106,7 +106,7 @@ class Orders:
         names = sorted({*orders, *(report["Stacks"].keys() & self._known["Stacks"].keys())})
         variables = own["Variables"] if new or settings else {}
         message = {"Stacks": names, "Orders": new, "Variables": variables}
-        return message | {"Upgrade": upgrade, "Settings": settings}
+        return message | {"Upgrade": upgrade, "Settings": settings, "Reboot": reboot}
 
     async def send(self, site: str, channel: Channel, reports: LatestReport) -> None:
         """Return when the link has ended."""

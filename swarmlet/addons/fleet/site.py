@@ -71,6 +71,7 @@ class Agent:
         self._error, self._gateway = "it is connecting", ""
         self._stacks = Stacks(daemon, credentials["Name"])
         self._upgrade = Upgrade(daemon)
+        self._reboot: Mapping[str, Any] | None = None  # the hub's order
         self._offer, self._offered = trio.open_memory_channel[tuple[Channel, trio.Event]](0)
         self._ordered = Notifier()
         self._settings = Settings(daemon, self._ordered)
@@ -188,10 +189,11 @@ class Agent:
                 self._stacks.message = message
                 self._settings.take(message.get("Settings"))
                 self._upgrade.take(message.get("Upgrade"))
+                self._reboot = message.get("Reboot")
                 self._ordered.ring()
 
     async def _report(self) -> dict[str, Any]:
-        follows, stacks, upgrade, settings = {}, {}, None, None
+        follows, stacks, upgrade, settings, reboot = {}, {}, None, None, None
         with trio.move_on_after(STATUS_SECONDS), suppress(ClientError):  # the status says why
             follows = await self._stacks.update(holds_new=self._settings.is_pending)
         try:
@@ -201,13 +203,17 @@ class Agent:
                 settings = self._settings.report(status["Conditions"])
                 with trio.move_on_after(STATUS_SECONDS), suppress(ClientError):
                     upgrade = await self._upgrade.step(status["Conditions"])
+                    if order := self._reboot:
+                        reboot = await self._daemon.ask(
+                            "POST", "/swarmlet/fleet/reboot/order", order
+                        )
         except ClientError as exc:
             summary = "the daemon of the manager with the link does not answer"
             lost = {"ID": "no-daemon", "Severity": "critical", "Summary": summary}
             status = {"Verdict": "critical", "Conditions": [lost | {"Cause": str(exc)}]}
         own = {"Version": VERSION, "ViewOnly": self._view_only, "Stacks": stacks}
         drift = (one["Cause"] for one in status["Conditions"] if one["ID"] == SETTINGS_DRIFT)
-        own |= {"Upgrade": upgrade, "Settings": settings, "TakesSettings": True}
+        own |= {"Upgrade": upgrade, "Settings": settings, "Reboot": reboot, "TakesSettings": True}
         self._gateway = hardware.gateway() or self._gateway  # the kernel forgets it now and then
         own |= {"Drift": next(drift, ""), "Gateway": self._gateway}
         return read_report_untrusted(status | (status.get("Overview") or {}) | own)

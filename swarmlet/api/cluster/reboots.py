@@ -26,6 +26,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, json_response
 from swarmlet.manager import evictions, reboots
+from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.upgrades import Host
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, Reboot, Table
@@ -43,6 +44,8 @@ def read_options(fields: Fields) -> Reboot:
 
 def chosen_nodes(view: View, *, is_required: bool) -> tuple[NodeId, ...]:
     """All that are up, or only those whose operating systems ask for a reboot."""
+    if is_required and view.awaits_hosts():
+        raise Unavailable("not all nodes have reported to the new leader; try again in a moment")
     ids = reboots.needing_reboot(view) if is_required else filter(view.is_up, view.state.nodes)
     return tuple(ids)
 

@@ -44,7 +44,14 @@ from swarmlet.manager import levels, rollouts
 from swarmlet.manager.rollouts import COMPLETE, HALTED, PAUSED, ROLLED_BACK, ROLLING, SiteProgress
 from swarmlet.manager.view import View
 from swarmlet.model import FleetRevision, Rollout, Table
-from swarmlet.model.fleet import PROJECT_CHARACTERS_MAX, SETTINGS, STACKS_MAX, UPGRADE, check_labels
+from swarmlet.model.fleet import (
+    PROJECT_CHARACTERS_MAX,
+    REBOOT,
+    SETTINGS,
+    STACKS_MAX,
+    UPGRADE,
+    check_labels,
+)
 from swarmlet.model.stacks import TIMEOUT_SECONDS
 
 _PATH = "/swarmlet/fleet/stacks"
@@ -105,8 +112,8 @@ async def _read(call: Call) -> tuple[FleetRevision, Rollout]:
         raise ApiError(
             400, f"{name[:70]!r} is not the name of a stack: use letters, digits, - and _"
         )
-    if name == UPGRADE:
-        raise ApiError(400, f"the name {name} is that of `swarmlet fleet upgrade`; choose another")
+    if verb := {UPGRADE: "upgrade", REBOOT: "reboot"}.get(name):
+        raise ApiError(400, f"the name {name} is that of `swarmlet fleet {verb}`; choose another")
     revision, rollout = read_rollout(call, fields, name)
     if name == SETTINGS:
         levels.require(call.view.state, levels.RELEASE_1_1, "settings for sites")
@@ -158,7 +165,7 @@ async def _deploy(call: Call) -> None:
 
     def step(view: View, draft: Draft) -> str:
         if (
-            len(view.state.rows(Table.ROLLOUT).keys() - {UPGRADE, SETTINGS, rollout.id})
+            len(view.state.rows(Table.ROLLOUT).keys() - {UPGRADE, SETTINGS, REBOOT, rollout.id})
             >= STACKS_MAX
             and rollout.id != SETTINGS
         ):
@@ -315,6 +322,9 @@ def _write_order(one: FleetRevision, rollout: Rollout) -> dict[str, Any]:
             "Request": json.loads(one.upgrade_request or "null"),
             "Complete": one.is_complete,
         }
+        return request | {"Waits": not one.is_urgent}
+    if one.stack == REBOOT:
+        request = {"Request": json.loads(one.upgrade_request), "IssuedAt": one.created_at}
         return request | {"Waits": not one.is_urgent}
     order = {"Project": one.project, "Images": dict(one.images), "Timeout": one.timeout}
     return order | {

@@ -18,12 +18,17 @@ from swarmlet.manager.rollouts import (
     selects,
 )
 from swarmlet.model import FleetRevision, FleetSite, Rollout, Table
-from swarmlet.model.fleet import SETTINGS, UPGRADE, order_id, rollouts_in
+from swarmlet.model.fleet import REBOOT, SETTINGS, UPGRADE, order_id, rollouts_in
 from swarmlet.model.versions import is_older
 
 #: Sites dial again within 30 seconds.
 RECONNECT_SECONDS = 45.0
 NO_EARLIER, TOO_OLD, SCHEDULED = "no earlier revision", "too old", "scheduled"
+#: The rollouts that a site of 1.0.0 does not know.
+_SINCE_1_1 = {
+    SETTINGS: "upgrade it to give it settings",
+    REBOOT: "upgrade it to reboot it from here",
+}
 _BUSY = SiteProgress.BUSY, SiteProgress.RECONNECTING, SiteProgress.FAILED
 #: Names and causes in one message. More would push the first cause out of an alert.
 SHOWN = 3
@@ -32,7 +37,7 @@ FAILURES_MAX, EVIDENCE_MAX = 200, 30
 
 
 def _id_of(site: FleetSite, revision: FleetRevision, serial: int) -> str:
-    variables_serial = 0 if revision.stack == UPGRADE else site.variables_serial
+    variables_serial = 0 if revision.stack in (UPGRADE, REBOOT) else site.variables_serial
     return order_id(revision.number, serial, variables_serial)
 
 
@@ -60,7 +65,7 @@ def site_orders(
         one, row = reported.get(name, {}), {"State": "deploying", "Message": "", "DueAt": None}
         if not link.get("Connected"):
             row["State"] = "offline"
-        elif name == SETTINGS and not (link["Report"] or {}).get("TakesSettings", True):
+        elif name in _SINCE_1_1 and not (link["Report"] or {}).get("TakesSettings", True):
             row["State"] = TOO_OLD
         elif one.get("Serial", 0) > order[1]:
             row["State"] = "ahead"
@@ -106,8 +111,8 @@ def _progress(
         progress, state = SiteProgress.RECONNECTING if is_short else SiteProgress.OFFLINE, "offline"
     elif release and is_older(release, report["Version"]):
         progress, state = SiteProgress.OFFLINE, "ahead"  # it is passed over, and proves nothing
-    elif rollout.id == SETTINGS and not report.get("TakesSettings"):
-        progress, state, message = SiteProgress.OFFLINE, TOO_OLD, "upgrade it to give it settings"
+    elif rollout.id in _SINCE_1_1 and not report.get("TakesSettings"):
+        progress, state, message = SiteProgress.OFFLINE, TOO_OLD, _SINCE_1_1[rollout.id]
     elif order is None or not order[1]:  # nothing was ever ordered there
         if revisions[-1].withdrawn and stack.get("Revision") == rollout.number:
             state, message = NO_EARLIER, f"it still runs revision {rollout.number}"

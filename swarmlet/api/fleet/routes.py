@@ -22,6 +22,7 @@ from swarmlet.api.fleet import (
     images,
     machines,
     processclient,
+    reboots,
     recoverykeys,
     sitebackups,
     sites,
@@ -236,4 +237,5 @@ ROUTES = (
     *images.ROUTES,
     *upgrades.ROUTES,
     *siteupgrade.ROUTES,
+    *reboots.ROUTES,
 )
