@@ -50,7 +50,8 @@ LOOK_SECONDS, WRITE_PAUSE = 60.0, 5.0
 RECORD_SECONDS, SPREAD_SECONDS, SPREAD_PAUSE = 90.0, 180.0, 5.0
 #: Seconds until the CA is asked again when to renew: at least, unless it says, and at most.
 ADVICE_SECONDS_MIN, ADVICE_SECONDS, ADVICE_SECONDS_MAX = 60.0, 6 * 3600.0, 12 * 3600.0
-ADVICE_AT_ONCE = 100
+#: So many answers fit into CHAIN_BYTES_MAX.
+ADVICE_AT_ONCE = 50
 #: What the plan depends on.
 TABLES = (
     *(Table.PROXY, Table.CERTIFICATE, Table.ISSUER_KEY),

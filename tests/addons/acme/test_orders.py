@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import socket
 import threading
@@ -13,13 +14,16 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
 import pytest
+from cryptography import x509
 
 from swarmlet.addons.acme.orders import take_step
 from swarmlet.identity import siteca
 
 
 @contextmanager
-def refusing(status: int, kind: str, retry_after: str = "") -> Iterator[str]:
+def refusing(
+    status: int, kind: str, retry_after: str = "", heard: list[Any] | None = None
+) -> Iterator[str]:
     """A CA that makes accounts, and answers all else with that error. Yields its address."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -32,13 +36,16 @@ def refusing(status: int, kind: str, retry_after: str = "") -> Iterator[str]:
             self.wfile.write(body)
 
         def do_GET(self) -> None:
-            names = ("newNonce", "newAccount", "newOrder") if self.path == "/dir" else ()
+            names = ("newNonce", "newAccount", "newOrder", "renewalInfo")
+            names = names if self.path == "/dir" else ()
             self.answer(200, {name: f"{base}/{name}" for name in names})
 
         do_HEAD = do_GET  # noqa: N815
 
         def do_POST(self) -> None:
-            self.rfile.read(int(self.headers["Content-Length"]))
+            sent = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            if heard is not None:
+                heard.append(json.loads(base64.urlsafe_b64decode(sent["payload"] + "==")))
             if self.path == "/newAccount":
                 self.answer(201, {"status": "valid"}, Location=f"{base}/account")
             else:
@@ -58,10 +65,10 @@ def refusing(status: int, kind: str, retry_after: str = "") -> Iterator[str]:
             thread.join()
 
 
-def step(directory: str, order: str = "") -> dict[str, Any]:
+def step(directory: str, order: str = "", **more: str) -> dict[str, Any]:
     keys = {name: siteca.new_key().decode() for name in ("AccountKey", "Key")}
     request = {"Directory": directory, "CA": "", "Email": "a@b", "Host": "shop", "Order": order}
-    return take_step(request | keys)
+    return take_step(request | keys | more)
 
 
 @pytest.mark.parametrize("is_date", [False, True])
@@ -90,3 +97,16 @@ def test_a_wrong_directory_is_named() -> None:
         closed.bind(("127.0.0.1", 0))
         result = step(f"http://127.0.0.1:{closed.getsockname()[1]}/dir")
     assert result["Error"].endswith("cannot be reached: Connection refused")
+
+
+@pytest.mark.parametrize(("status", "kind"), [(409, "alreadyReplaced"), (400, "malformed")])
+def test_an_order_names_what_it_replaces_unless_the_ca_refuses_that(status: int, kind: str) -> None:
+    old, heard = siteca.sign(*siteca.new_root("ca"), ["shop"], time.time()), list[Any]()
+    with refusing(status, kind, heard=heard) as ca:
+        step(f"{ca}/dir", Replaces=old.decode())
+    _, first, second = heard
+    key, serial = (base64.urlsafe_b64decode(f"{one}==") for one in first.pop("replaces").split("."))
+    certificate = x509.load_pem_x509_certificate(old)
+    issuer = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
+    assert (key, int.from_bytes(serial)) == (issuer.key_identifier, certificate.serial_number)
+    assert first == second == {"identifiers": [{"type": "dns", "value": "shop"}]}
