@@ -8,9 +8,11 @@ import ssl
 import threading
 from base64 import b64encode
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import bcrypt
+import grpc
 import pytest
 import trio
 
@@ -209,6 +211,25 @@ async def test_large_bodies_pass_to_and_from_a_task_with_tls(tmp_path: Path) -> 
         said = await site.exchange(head.replace(b"HTTP/1.1", b"HTTP/1.0") + body)
     assert said.partition(HEAD_END)[2] == body
     assert names == ["shop.example.com"], "one connection carries both"
+
+
+async def test_grpc_reaches_a_task_with_tls() -> None:
+    def call(port: int) -> bytes:
+        with grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
+            return channel.unary_unary("/test/Echo")(bytes(1 << 20), timeout=20)
+
+    handlers = {"Echo": grpc.unary_unary_rpc_method_handler(lambda message, _: message)}
+    with ThreadPoolExecutor(1) as threads:
+        server = grpc.server(threads, [grpc.method_handlers_generic_handler("test", handlers)])
+        credentials = grpc.ssl_server_credentials([pair("appliance")[::-1]])
+        port = server.add_secure_port("127.0.0.1:0", credentials)
+        server.start()
+        try:
+            async with serving("ingress", silent) as site:
+                site.tell(site.service(1, routes=f"/ {port} backend-tls"))
+                assert await trio.to_thread.run_sync(call, site.front) == bytes(1 << 20)
+        finally:
+            server.stop(None).wait()
 
 
 async def test_a_task_without_tls_is_named_as_the_cause(monkeypatch: pytest.MonkeyPatch) -> None:
