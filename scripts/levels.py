@@ -68,11 +68,11 @@ ABOUT = {
 #: period, for a boot. Level 4 shares one kernel's names, and is about its costs.
 PROCESSES = {"1-2": 2, "3": 2, "5": 5}
 #: level -> how they share them. Those of level 5 are long, and come one at a time, the longest
-#: first (tests/conftest.py).
+#: first (tests/conftest.py). Those of an xdist_group share a site that takes long to make.
 SHARING = {
     "1-2": ("--dist", "worksteal"),
     "3": ("--dist", "worksteal"),
-    "5": ("--dist", "load", "--maxschedchunk", "1"),
+    "5": ("--dist", "loadgroup"),
 }
 #: The levels that change nothing of the kernel.
 BESIDE_4 = ("1-2", "3")

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 import pytest
 
 #: These have most of the end-to-end tests, and start most of the daemons.
-DIRECTORIES = ("tests/e2e/", "tests/engine/")
+DIRECTORIES = ("tests/e2e/", "tests/engine/", "tests/addons/", "tests/clients/")
 #: Files there whose tests run each time, unless marked costly: upgrades, the manual, and data that
 #: must never be lost.
 EVERY_RUN = (

@@ -36,7 +36,7 @@ from tests.lab import Host, eventually
 NEEDS_BROWSER = pytest.mark.skipif(
     not (CHROMIUM and AXE.exists()), reason="no Chromium or axe-core: scripts/test gets them"
 )
-pytestmark = [pytest.mark.level5, NEEDS_BROWSER]
+pytestmark = [pytest.mark.level5, NEEDS_BROWSER, pytest.mark.xdist_group("browser")]
 
 MARKUP = "<img id=injected src=x onerror=alert(1)><script>alert(2)</script>"
 SECRET = "hunter2"
