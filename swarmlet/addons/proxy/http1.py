@@ -19,6 +19,7 @@ from typing import Protocol
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser, HttpResponseParser
 
 from swarmlet.addons.proxy import exchange as limits
+from swarmlet.addons.proxy import repairs
 from swarmlet.addons.proxy.exchange import (
     FIELDS_MAX,
     HEAD_BYTES_MAX,
@@ -76,7 +77,7 @@ class _Request(Exchange):
             framing, self.is_kept, self.is_unframed = b"", False, True
         self.sent_bytes = len(data)
         # The rest of a refused upload is not worth reading.
-        if connection.is_ending or (not self.is_received and (is_end or status >= 300)):
+        if connection.is_retired or (not self.is_received and (is_end or status >= 300)):
             self.is_kept = False
         if not self.is_kept:
             framing += b"Connection: close\r\n"
@@ -136,7 +137,7 @@ class ClientConnection(Receiver):
 
     def __init__(self, link: Link, client: Client, handle: Callable[[Exchange], None]) -> None:
         self.link, self.client, self._handle = link, client, handle
-        self.is_ending = False
+        self.is_ending = self.is_retired = False
         #: What came behind a request for an upgrade, and is HTTP only if that is declined.
         self.unparsed = b""
         self._parser = HttpRequestParser(self)
@@ -148,6 +149,9 @@ class ClientConnection(Receiver):
         self._target = b""
         self._fields: Fields = []
         self._hop: dict[bytes, bytes] = {}
+        #: What has come of the present head, if that began at the start of a read.
+        self._start: bytes | None = None
+        self._is_within = False  # a message
         self._idle_bytes = 0  # since a head or a piece of a body was complete
         self._is_held = self._is_spoiled = self._is_dispatching = self._skips_head = False
 
@@ -155,13 +159,20 @@ class ClientConnection(Receiver):
     def is_idle(self) -> bool:
         return self._current is None and not self._queue
 
+    def retire(self) -> None:
+        """Have the next answer tell the client that the connection ends."""
+        self.is_retired = True
+
     def end(self) -> None:
         """Take no further request."""
-        self.is_ending = True
+        self.is_ending = self.is_retired = True
         if self.is_idle:
             self.link.finish()
 
     # The parser's callbacks.
+
+    def on_message_begin(self) -> None:
+        self._is_within = True
 
     def on_url(self, piece: bytes) -> None:
         self._target += piece
@@ -177,6 +188,7 @@ class ClientConnection(Receiver):
     def on_headers_complete(self) -> None:
         parser, hop, fields, target = self._parser, self._hop, self._fields, self._target
         self._hop, self._fields, self._target, self._idle_bytes = {}, [], b"", -1
+        self._start = None
         if self._skips_head:
             self._skips_head = False
             return
@@ -227,7 +239,7 @@ class ClientConnection(Receiver):
             if self._parser.should_upgrade():
                 return  # the parser has skipped its body: see _parse()
             self._hop, self._fields = {}, []  # trailers, which are dropped
-        self._parsed = None
+        self._parsed, self._is_within = None, False
         if request is self._current:
             self._is_whole = True
         else:
@@ -257,13 +269,39 @@ class ClientConnection(Receiver):
         self._dispatch()
 
     def _parse(self, data: bytes) -> None:
+        while data:
+            if not self._is_within:
+                self._start = data
+            elif self._start is not None:
+                self._start += data
+            if self._feed(data):
+                return
+            data = self._repair(len(data))
+
+    def _repair(self, new_bytes: int) -> bytes:
+        """Parse a head again once it is whole, and return what is still to be parsed behind it."""
+        start, self._is_within = (self._start or b"").lstrip(b"\r\n"), True
+        end = repairs.find_end(start, max(0, len(start) - new_bytes - 4))
+        if (end.end() if end else len(start)) >= HEAD_BYTES_MAX:
+            self._spoil(431, f"the head of the request has over {HEAD_BYTES_MAX} bytes")
+        elif end is not None:
+            self._parser, self._start = HttpRequestParser(self), None
+            self._hop, self._fields, self._target = {}, [], b""
+            self._feed(repairs.repair_request(start[: end.end()]))
+            if not (self._is_held or self._is_spoiled):
+                return start[end.end() :]
+            self.unparsed += start[end.end() :]
+        return b""
+
+    def _feed(self, data: bytes) -> bool:
+        """Return False if the head needs a repair. The parser then refuses all further data."""
         try:
             self._parser.feed_data(data)
         except HttpParserUpgrade as upgrade:
             rest, self._parser = data[upgrade.args[0] :], HttpRequestParser(self)
             if (request := self._parsed) is None:
                 self.unparsed, self._is_held = rest, True
-                return
+                return True
             # The upgrade is declined. A made-up head brings a new parser to where the body begins.
             length = request.length
             framing = _CHUNKED if length == STREAMED else b"Content-Length: %d\r\n" % length
@@ -271,11 +309,14 @@ class ClientConnection(Receiver):
             self._parser.feed_data(b"POST / HTTP/1.1\r\n%b\r\n" % framing)
             self._parse_rest(request, rest)
         except HttpParserError as exc:
+            if self._start is not None and repairs.is_odd_request(self._start):
+                return False
             self._spoil(400, f"the request is malformed: {exc}")
         else:
             self._idle_bytes += len(data) if self._idle_bytes >= 0 else 1
             if self._idle_bytes >= HEAD_BYTES_MAX:
                 self._spoil(431, f"the head of the request has over {HEAD_BYTES_MAX} bytes")
+        return True
 
     def _parse_rest(self, request: _Request, rest: bytes) -> None:
         """A second upgrade in the same read ends the connection, so that a flood cannot nest."""
@@ -398,12 +439,16 @@ class TaskConnection(Receiver):
         self._pieces: list[bytes] = []
         self._has_head = self._is_whole = self._is_kept = self._ends_at_eof = False
         self._has_spoken = False
+        self._fault = ""  # why a callback has stopped the parser
+        self._start = b""  # all that has come, until the head is whole
         self._idle_bytes = 0
 
     def _new_parser(self) -> HttpResponseParser:
         parser = HttpResponseParser(self)
         # The servers of small devices end lines with a bare LF. The answer is written again anyway.
-        parser.set_dangerous_leniencies(lenient_optional_cr_before_lf=True)
+        parser.set_dangerous_leniencies(
+            lenient_optional_cr_before_lf=True, lenient_spaces_after_chunk_size=True
+        )
         return parser
 
     def start(
@@ -466,7 +511,11 @@ class TaskConnection(Receiver):
         if connection := hop.get(b"connection"):
             fields = without_named(fields, connection.lower())
         length, coding = STREAMED, hop.get(b"transfer-encoding")
-        if status < 100 or (coding is not None and coding.strip().lower() != b"chunked"):
+        if status < 100:
+            self._fault = "its status is below 100"
+            raise _Surplus
+        if coding is not None and {*map(bytes.strip, coding.lower().split(b","))} != {b"chunked"}:
+            self._fault = "its Transfer-Encoding is not chunked"
             raise _Surplus
         if status == 101:
             fields.append((b"Upgrade", hop.get(b"upgrade", b"")))
@@ -493,14 +542,23 @@ class TaskConnection(Receiver):
             self.link.close()
             return
         self._has_spoken = True
+        if not self._has_head:
+            self._start += data
         try:
-            self._parser.feed_data(data)
+            try:
+                self._parser.feed_data(data)
+            except HttpParserError:  # it refuses all further data as well
+                if self._has_head or not repairs.is_answer(self._start):
+                    raise
+                if whole := self._repaired():
+                    data = whole
+                    self._parser.feed_data(data)
         except HttpParserUpgrade as upgrade:
             self._switch(caller, data[upgrade.args[0] :])
             return
         except HttpParserError as exc:
             if not self._is_whole or (self._head is not None and self._head[0] == 101):
-                self._fail(f"its answer is not HTTP ({exc})")
+                self._fail(f"its answer is not HTTP ({self._fault or exc})")
                 return
             self._is_kept = False
         self._idle_bytes += len(data) if self._idle_bytes >= 0 else 1
@@ -511,7 +569,7 @@ class TaskConnection(Receiver):
         data = b"".join(pieces)
         pieces.clear()
         if head is not None:
-            self._head = None
+            self._head, self._start = None, b""
             if not self._is_used:
                 self._is_used = True
                 self._keeper.accepted(self)
@@ -525,6 +583,12 @@ class TaskConnection(Receiver):
         if is_whole and self._caller is caller:
             self._release()
             caller.on_end(trailers)
+
+    def _repaired(self) -> bytes:
+        """Return all that has come, repaired, for a new parser; b"" if the head is not whole."""
+        if whole := repairs.repair_answer(self._start):
+            self._parser, self._fields, self._hop = self._new_parser(), [], {}
+        return whole
 
     def _release(self) -> None:
         self._caller, self._fields, self._hop = None, [], {}
