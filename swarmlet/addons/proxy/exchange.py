@@ -5,16 +5,19 @@ client <-> Exchange <-> Reader, such as a relay, which is also a Caller <-> Call
 
 from __future__ import annotations
 
+import ctypes
 import math
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import field
+from functools import cache
 from http import HTTPStatus
 from time import monotonic
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
-from swarmlet.addons.proxy.loop import FULL_BYTES, Link
+from swarmlet.addons.proxy.loop import FULL_BYTES, Link, Pipe
+from swarmlet.model.proxies import HTTP2_LIBRARY
 from swarmlet.model.requestcounts import RequestCounts
 from swarmlet.util.records import dataclass
 
@@ -206,9 +209,9 @@ class Exchange(ABC):
     @abstractmethod
     def resume(self) -> None: ...
 
-    def switch(self, fields: Fields) -> tuple[Link, bytes]:
-        """Agree to *upgrade*; return the client's link, and what it has sent behind the head."""
-        raise AssertionError("only a request of HTTP/1.1 asks for an upgrade")
+    def switch(self, fields: Fields) -> tuple[Pipe, bytes]:
+        """Agree to *upgrade*; return the client's end, and what it has sent behind the head."""
+        raise AssertionError("only a client's request asks for an upgrade")
 
 
 class _Waiting:
@@ -262,6 +265,16 @@ class Call(Protocol):
 
     def cancel(self) -> None:
         """The caller hears no more of it."""
+
+
+@cache
+def has_http2() -> bool:
+    """Whether this host has the library. The package brings it along, but pip does not."""
+    try:
+        ctypes.CDLL(HTTP2_LIBRARY)
+    except OSError:
+        return False
+    return True
 
 
 def without_named(fields: Fields, connection: bytes) -> Fields:

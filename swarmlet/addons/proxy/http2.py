@@ -1,22 +1,19 @@
-"""HTTP/2 on the h2 library: a client's connection, and a connection to a task, as for gRPC."""
+"""HTTP/2 on libnghttp2: a client's connection, and a connection to a task, as for gRPC.
+
+The library's events are acted on after a read, and at the end of the loop's batch, never within a
+call from a relay. All answers of one batch leave in one write.
+"""
 
 from __future__ import annotations
 
 import math
+import os
 import re
 import socket
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+import ssl
+from base64 import b64encode
+from collections.abc import Callable
 from time import monotonic
-from typing import Any
-
-from h2 import events
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.errors import ErrorCodes
-from h2.exceptions import H2Error
-from h2.settings import SettingCodes, Settings
-from hyperframe.frame import GoAwayFrame
 
 from swarmlet.addons.proxy import exchange as limits
 from swarmlet.addons.proxy.exchange import (
@@ -31,93 +28,129 @@ from swarmlet.addons.proxy.exchange import (
     Fields,
     is_authority,
 )
-from swarmlet.addons.proxy.loop import FULL_BYTES, SEND_SECONDS, Link, Loop, Receiver
+from swarmlet.addons.proxy.loop import (
+    FULL_BYTES,
+    HELD_BYTES_MAX,
+    LINGER_SECONDS,
+    SEND_SECONDS,
+    Link,
+    Loop,
+    Pipe,
+    Receiver,
+)
+from swarmlet.addons.proxy.nghttp2 import (
+    CLOSED,
+    DATA,
+    GOAWAY,
+    HEADERS,
+    SENT,
+    Code,
+    Output,
+    Session,
+    Setting,
+)
+from swarmlet.addons.proxy.repairs import ascii_target
 
 STREAMS_MAX = 100
 #: What a peer may send on a stream before it is passed on. The connection's window is so large that
 #: paused streams never hold up the others.
 STREAM_WINDOW = 128 * 1024
 CONNECTION_WINDOW = 3 * STREAMS_MAX * STREAM_WINDOW
-#: A client may cancel so many requests at once, and so many a second in the long run. Each has cost
-#: a task some work, and does not count against STREAMS_MAX (CVE-2023-44487).
+#: So many requests of a client may be reset at once, and so many a second in the long run. Each has
+#: cost a task some work, and does not count against STREAMS_MAX (CVE-2023-44487, CVE-2025-8671).
 CANCELS_MAX, CANCELS_A_SECOND = 500, 50
 #: Seconds that a connection to a task is kept without a call.
 KEPT_SECONDS = 30.0
+#: Seconds between two checks of the deadlines of a client's streams.
+CHECK_SECONDS = 1.0
 
+_SETTINGS = {
+    Setting.MAX_CONCURRENT_STREAMS: STREAMS_MAX,
+    Setting.MAX_HEADER_LIST_SIZE: HEAD_BYTES_MAX,
+    Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
+}
 _is_token = re.compile(rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+").fullmatch
-_is_path = re.compile(rb"/[!-~]*|\*").fullmatch
-_has_control = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]").search
+_is_path = re.compile(rb"/[!-~]*").fullmatch
+#: These match the names of a block of fields, with a NUL behind each (RFC 9113, 8.2 and 8.3).
+_NAMES = rb"(?:[-!#$%&'*+.^_`|~0-9a-z]++\0)*+"
+_is_request = re.compile(rb"(?::(?:method|scheme|authority|path|protocol)\0)*+" + _NAMES).fullmatch
+_is_answer, _is_trailer = re.compile(rb":status\0" + _NAMES).fullmatch, re.compile(_NAMES).fullmatch
+_CONTROLS = bytes([*range(9), *range(10, 32), 127])
+_OWN = HOP_FIELDS | set(b":method :scheme :authority :path :protocol :status cookie".split())
+_HTTP1_ONLY = frozenset(b"connection keep-alive proxy-connection transfer-encoding upgrade".split())
 
 
-def _split(headers: Iterable[tuple[bytes, bytes]]) -> tuple[dict[bytes, bytes], Fields] | None:
-    """Return the pseudo-headers with HOP_FIELDS, and the others; None if HTTP/1.1 has no room for
-    one of them, where it could end a line early."""
-    own, fields = {}, []
-    for name, value in headers:
-        if _has_control(value) or not _is_token(name.removeprefix(b":")):
+def _split(
+    block: Fields | None, has_valid_names: Callable[[bytes], object]
+) -> tuple[dict[bytes, bytes], Fields] | None:
+    """Return the pseudo-headers with HOP_FIELDS, and the other fields; None if it is malformed.
+
+    What passes cannot end a line of HTTP/1.1 early.
+    """
+    if not block:
+        return None if block is None else ({}, [])
+    names, values = zip(*block, strict=True)
+    text = b"".join(values)
+    if text.translate(None, _CONTROLS) != text or not has_valid_names(b"\0".join(names) + b"\0"):
+        return None
+    own, fields, cookies = {}, [], []
+    for field in block:
+        if (name := field[0]) not in _OWN:
+            fields.append(field)
+        elif name == b"cookie":
+            cookies.append(field[1])
+        elif name in own:
             return None
-        if name[0] == ord(":") or name in HOP_FIELDS:
-            own[name] = value
         else:
-            fields.append((bytes(name), bytes(value)))
-    return own, fields
+            own[name] = field[1]
+    if cookies:
+        fields.append((b"cookie", b"; ".join(cookies)))
+    length = own.get(b"content-length")
+    return (own, fields) if length is None or (length.isdigit() and len(length) < 20) else None
 
 
-def _length_in(own: dict[bytes, bytes]) -> int:
-    text = own.get(b"content-length", b"")
-    return int(text) if text.isdigit() and len(text) < 20 else STREAMED
-
-
-class _Protocol(H2Connection):
-    def _receive_goaway_frame(self, frame: GoAwayFrame) -> tuple[list[Any], list[Any]]:
-        """The library would refuse all further frames, but streams may go on (RFC 9113, 6.8)."""
-        event = events.ConnectionTerminated()
-        event.last_stream_id = frame.last_stream_id
-        return [], [event]
-
-
-class _Flow:
+class _Flow(Output):
     """Flow control of one stream, in both directions."""
 
-    __slots__ = "connection", "id", "is_paused", "owed", "sent_at", "trailers", "unsent"
+    __slots__ = "connection", "id", "is_paused", "left", "owed"
 
-    def __init__(self, connection: _Connection[Any], id_: int) -> None:
+    def __init__(self, connection: ClientConnection | TaskConnection, id_: int) -> None:
+        Output.__init__(self)
         self.connection, self.id = connection, id_
-        self.unsent, self.sent_at = bytearray(), 0.0
-        self.trailers: Fields | None = None  # not None: the stream ends behind what is unsent
         self.is_paused, self.owed = False, 0
+        #: How much of the peer's body is still to come, if it has said so.
+        self.left: int | None = None
+        connection.session.outputs[id_] = self
 
     @property
     def is_full(self) -> bool:
         return len(self.unsent) >= FULL_BYTES or self.connection.link.is_full
 
-    def send(self, data: bytes, trailers: Fields | None = None) -> bool:
-        """Send as much as the peer allows; return whether nothing is left."""
-        protocol, unsent, link = self.connection.protocol, self.unsent, self.connection.link
-        if not unsent:
+    @property
+    def is_sent(self) -> bool:
+        return not self.unsent and self.trailers is None
+
+    def send(self, data: bytes, trailers: Fields | None = None) -> None:
+        connection = self.connection
+        if not self.unsent:
             self.sent_at = monotonic()
-        unsent += data
+        self.unsent += data
         if trailers is not None:
             self.trailers = trailers
-        try:
-            while unsent and not link.is_full:
-                window = protocol.local_flow_control_window(self.id)
-                if (count := min(len(unsent), window, protocol.max_outbound_frame_size)) <= 0:
-                    break
-                is_last = count == len(unsent) and self.trailers == []
-                protocol.send_data(self.id, bytes(unsent[:count]), end_stream=is_last)
-                del unsent[:count]
-                self.sent_at, self.trailers = monotonic(), None if is_last else self.trailers
-            if not unsent and self.trailers is not None:
-                if self.trailers:
-                    protocol.send_headers(self.id, self.trailers, end_stream=True)
-                else:
-                    protocol.end_stream(self.id)
-                self.trailers = None
-        except H2Error:  # the peer has reset it, and that event follows
-            unsent.clear()
-        self.connection.flush()
-        return not unsent
+        if self.is_deferred:
+            self.is_deferred = False
+            connection.session.resume(self.id)
+        if len(self.unsent) >= HELD_BYTES_MAX:
+            connection.write()
+        connection.hold()
+
+    def fits(self, data: bytes, is_end: bool) -> bool:
+        """Whether *data* agrees with the length. A peer that speaks HTTP/1.1 would take the rest
+        of a long body for the next message, and that message for the rest of a short one."""
+        if self.left is None:
+            return True
+        self.left -= len(data)
+        return self.left == 0 if is_end else self.left >= 0
 
     def took(self, count: int) -> None:
         self.owed += count
@@ -127,102 +160,93 @@ class _Flow:
     def resume(self) -> None:
         self.is_paused = False
         if self.owed:
-            self.connection.protocol.acknowledge_received_data(self.owed, self.id)
+            self.connection.session.consume(self.id, self.owed)
             self.owed = 0
-            self.connection.flush()
+            self.connection.hold()
 
-    def close(self, code: ErrorCodes) -> None:
+    def close(self, code: Code) -> None:
         """Forget the stream. It is reset unless both sides have ended it."""
         connection = self.connection
-        if connection.streams.pop(self.id, None) is None:
-            return
-        self.unsent.clear()
-        with suppress(H2Error):
-            connection.protocol.reset_stream(self.id, code)
-        self.resume()
-        connection.flush()
-        if not connection.streams:
-            connection.on_idle()
+        if connection.streams.pop(self.id, None) is not None:
+            self.unsent.clear()
+            connection.session.reset(self.id, code)
+            connection.hold()
+            if not connection.streams:
+                connection.on_idle()
 
 
 class _Connection[S: (_Request, _Call)](Receiver):
-    def __init__(self, link: Link, *, is_client: bool) -> None:
+    link: Link
+    session: Session
+    is_ending: bool
+    _is_held: bool
+    _is_broken: bool
+
+    def __init__(self, link: Link, settings: dict[Setting, int], *, is_client: bool) -> None:
         self.link = link
         self.streams: dict[int, S] = {}
-        self.is_ending = self._is_reading = False
-        # The fields come from a parser that has checked them.
-        config = H2Configuration(client_side=is_client, validate_outbound_headers=False)
-        self.protocol = _Protocol(config)
-        settings = {
-            SettingCodes.MAX_CONCURRENT_STREAMS: STREAMS_MAX,
-            SettingCodes.MAX_HEADER_LIST_SIZE: HEAD_BYTES_MAX,
-            SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
-            SettingCodes.ENABLE_PUSH: 0,
-        }
-        self.protocol.local_settings = Settings(client=is_client, initial_values=settings)
-        self.protocol.initiate_connection()
-        self.protocol.increment_flow_control_window(CONNECTION_WINDOW)
+        self.is_ending = self._is_held = self._is_broken = False
+        self.session = Session(_SETTINGS | settings, CONNECTION_WINDOW, is_client=is_client)
+        link.write(self.session.preface)
 
-    def flush(self) -> None:
-        if not self._is_reading and (data := self.protocol.data_to_send()):
+    def hold(self) -> None:
+        """Have release() called soon."""
+        if not self._is_held:
+            self._is_held = True
+            self.link.loop.hold(self)
+
+    def write(self) -> None:
+        if not self._is_broken and (data := self.session.data_to_send()):
             self.link.write(data)
 
+    def release(self) -> None:
+        self.write()
+        while self.session.events and not self._is_broken:
+            self._handle_events()
+            self.write()
+        self._is_held = False
+        if self.session.is_over or (self.is_ending and not self.streams):
+            self.close()
+
     def on_data(self, data: bytes) -> None:
-        try:
-            found = self.protocol.receive_data(data)
-        except H2Error:
-            self.break_off()
+        if not self.session.receive(data):
+            self.close()
             return
-        self._is_reading = True
-        try:
-            for event in found:
-                self._handle(event)
-            self._handled()
-        finally:
-            self._is_reading = False
-        self.flush()
-        if self.link.is_full and not self.protocol.config.client_side:
-            self.link.pause()  # else a client could have any number of PINGs answered into memory
-        elif self.is_ending and not self.streams:
-            self.link.finish()
+        self.hold()
+        self._handle_events()
 
-    def _handle(self, event: events.Event) -> None:
-        stream = self.streams.get(getattr(event, "stream_id", 0))
-        match event:
-            case events.DataReceived(data=data, flow_controlled_length=count) if stream:
-                if data:
-                    stream.on_piece(data)
-                stream.flow.took(count)
-            case events.DataReceived(flow_controlled_length=count, stream_id=id_):
-                self.protocol.acknowledge_received_data(count, id_)
-            case events.StreamEnded() if stream:
-                stream.on_ended()
-            case events.StreamReset(error_code=code) if stream:
-                stream.flow.close(ErrorCodes.CANCEL)
-                stream.on_reset(is_unread=code == ErrorCodes.REFUSED_STREAM)
-            case events.WindowUpdated() if stream:
-                stream.on_window()
-            case events.WindowUpdated(stream_id=0) | events.RemoteSettingsChanged():
-                self._open_windows()
+    def _handle_events(self) -> None:
+        events, self.session.events = self.session.events, []
+        for kind, id_, value, is_end in events:
+            if (stream := self.streams.get(id_)) is None:
+                if kind == HEADERS:
+                    self._open(id_, value, is_end)
+                elif kind == GOAWAY:
+                    self.is_ending = True
+            elif kind == SENT:
+                stream.on_sent()
+            elif kind == CLOSED:
+                self.session.outputs.pop(id_, None)
+                stream.flow.close(Code.CANCEL)
+                stream.on_reset(is_unread=value == Code.REFUSED_STREAM)
+            elif kind == DATA:
+                stream.on_piece(value, is_end)
+                stream.flow.took(len(value))
+            else:
+                stream.on_fields(value, is_end)
 
-    def _handled(self) -> None:
+    def _open(self, id_: int, block: Fields | None, is_end: bool) -> None:
         pass
 
-    def _open_windows(self) -> None:
-        for stream in tuple(self.streams.values()):
-            stream.on_window()
-
     def on_idle(self) -> None:
-        if self.is_ending and not self._is_reading:
-            self.link.finish()
+        pass
 
     def on_drained(self) -> None:
         self.link.resume()
-        self._open_windows()
+        self.session.events += [(SENT, id_, None, False) for id_ in self.streams]
+        self.hold()
 
-    def break_off(self) -> None:
-        self._is_reading = False
-        self.flush()  # the library's GOAWAY says why
+    def close(self) -> None:
         self.link.finish()
         self.on_closed()
 
@@ -230,54 +254,108 @@ class _Connection[S: (_Request, _Call)](Receiver):
         self.link.close()
 
     def on_closed(self) -> None:
-        self.is_ending = True
+        self.is_ending = self._is_broken = True
+        self.session.outputs.clear()
         streams, self.streams = self.streams, {}
         for stream in streams.values():
             stream.on_reset(is_unread=False)
 
 
 class _Request(Exchange):
-    __slots__ = "_count", "flow", "heard_at"
+    __slots__ = "connection", "flow", "heard_at", "lingers_until", "websocket"
 
     def __init__(self, connection: ClientConnection, id_: int) -> None:
-        super().__init__(connection.client, "2")
-        self.flow = _Flow(connection, id_)
-        self.heard_at, self._count = monotonic(), 0
+        Exchange.__init__(self, connection.client, "2")
+        self.connection, self.flow = connection, _Flow(connection, id_)
+        self.heard_at, self.lingers_until = self.began, math.inf
+        self.websocket: _WebSocket | None = None
+
+    def read_head(self, own: dict[bytes, bytes], is_end: bool) -> bool:
+        """Return False if it is malformed (RFC 9113, 8.1.1)."""
+        self.method, self.target = own.get(b":method", b""), own.get(b":path", b"")
+        self.authority = own.get(b":authority") or own.get(b"host", b"")
+        if not self.target.isascii():
+            self.target = ascii_target(self.target)
+        if (length := own.get(b"content-length")) is not None:
+            self.length = self.flow.left = int(length)
+        elif not is_end:
+            self.length = STREAMED
+        elif self.method not in (b"GET", b"HEAD"):
+            self.length = 0
+        self.is_received = is_end
+        return bool(
+            _is_token(self.method)
+            and (self.method == b"CONNECT" or b":protocol" not in own)
+            and (self.method == b"CONNECT" or (self.target and own.get(b":scheme")))
+            and own.get(b"host", self.authority).lower() == self.authority.lower()
+            and own.get(b"te", b"trailers").lower() == b"trailers"
+            and _HTTP1_ONLY.isdisjoint(own)
+            and self.flow.fits(b"", is_end)
+        )
+
+    def become_upgrade(self) -> None:
+        """A task gets the WebSocket of RFC 8441 as that of RFC 6455."""
+        self.websocket = _WebSocket(self, has_eof=self.is_received)
+        self.method, self.upgrade = b"GET", b"websocket"
+        self.length, self.is_received = NO_BODY, True
+        self.fields = [field for field in self.fields if field[0] != b"sec-websocket-key"]
+        self.fields.append((b"sec-websocket-key", b64encode(os.urandom(16))))
+        self.flow.is_paused = True
 
     @property
     def is_full(self) -> bool:
         return self.flow.is_full
 
     def begin(self, status: int, fields: Fields, length: int, data: bytes, *, is_end: bool) -> None:
-        self.has_begun, self.status = True, status
+        if self.websocket is not None and status < 300:  # the client would take it for consent
+            self.fail_with(502, f"the service has answered a WebSocket with status {status}")
+            return
+        self.has_begun, self.status, flow = True, status, self.flow
         head = [(b":status", b"%d" % status), *fields]
         if length >= 0 and status != 204:
             head.append((b"content-length", b"%d" % length))
         data = data if self.has_answer_body(status) else b""
-        with suppress(H2Error):  # the client has reset it, and that event follows
-            self.flow.connection.protocol.send_headers(self.flow.id, head, is_end and not data)
+        self.connection.session.respond(flow.id, head, is_end=is_end and not data)
         self.sent_bytes = len(data)
-        self.flow.send(data, [] if is_end and data else None)
+        flow.send(data, [] if is_end and data else None)
         if is_end:
             self._finish()
 
+    def switch(self, fields: Fields) -> tuple[Pipe, bytes]:
+        websocket, self.websocket = self.websocket, None
+        assert websocket is not None
+        dropped = b"upgrade", b"sec-websocket-accept"
+        fields = [field for field in fields if field[0].lower() not in dropped]
+        self.begin(200, fields, STREAMED, b"", is_end=False)
+        self.websocket, self.status = websocket, 101
+        self.conclude()
+        early, websocket.early = websocket.early, bytearray()
+        return websocket, bytes(early)
+
     def send(self, data: bytes) -> None:
-        if self.has_answer_body(self.status):
+        if self.has_answer_body(self.status) and not self.is_over:
             self.sent_bytes += len(data)
             self.flow.send(data)
 
     def end(self, trailers: Fields) -> None:
-        self.flow.send(b"", trailers)
-        self._finish()
+        if not self.is_over:
+            self.flow.send(b"", trailers)
+            self._finish()
 
     def _finish(self) -> None:
         self.conclude()
-        if not self.flow.unsent:
-            self.flow.close(ErrorCodes.NO_ERROR)  # which stops an upload that is no longer wanted
+        if self.websocket is not None or not self.is_received:
+            self.linger()
+
+    def linger(self) -> None:
+        """Discard what the client still sends, and stop it only after a while. Some clients,
+        such as curl 7.88, lose an answer if the reset follows it at once."""
+        self.websocket, self.lingers_until = None, monotonic() + LINGER_SECONDS
+        self.flow.resume()
 
     def abort(self) -> None:
         self.conclude()
-        self.flow.close(ErrorCodes.INTERNAL_ERROR)
+        self.flow.close(Code.INTERNAL_ERROR)
 
     def pause(self) -> None:
         self.flow.is_paused = True
@@ -286,129 +364,207 @@ class _Request(Exchange):
         self.heard_at = monotonic()
         self.flow.resume()
 
-    def on_piece(self, data: bytes) -> None:
-        self.heard_at, self._count = monotonic(), self._count + len(data)
-        if 0 <= self.length < self._count:
-            self.fail(ErrorCodes.PROTOCOL_ERROR)
+    def on_fields(self, block: Fields | None, is_end: bool) -> None:
+        """Trailers, which are dropped."""
+        if is_end and _split(block, _is_trailer):
+            self.on_piece(b"", is_end)
+        else:
+            self.fail(Code.PROTOCOL_ERROR)
+
+    def on_piece(self, data: bytes, is_end: bool) -> None:
+        self.heard_at = monotonic()
+        if self.websocket is not None:
+            self.websocket.on_piece(data, is_end)
+        elif self.lingers_until != math.inf:
+            pass
+        elif not self.flow.fits(data, is_end):
+            self.fail(Code.PROTOCOL_ERROR)
+        elif is_end:
+            self.received_all()
         else:
             self.received(data)
 
-    def on_ended(self) -> None:
-        # A task that speaks HTTP/1.1 would take the next request for the rest of a short body.
-        if self.length >= 0 and self.length != self._count:
-            self.fail(ErrorCodes.PROTOCOL_ERROR)
-        else:
-            self.received_all()
+    def on_sent(self) -> None:
+        if self.reader is not None and not self.flow.is_full:
+            self.reader.on_client_drained()
+        elif self.websocket is not None and not self.flow.is_full:
+            self.websocket.receiver.on_drained()
 
-    def on_window(self) -> None:
-        if self.flow.send(b""):
-            if self.is_over:
-                self._finish()
-            elif self.reader is not None:
-                self.reader.on_client_drained()
+    def on_reset(self, *, is_unread: bool = False) -> None:
+        websocket, self.websocket = self.websocket, None
+        if not self.is_over:
+            self.connection.count_cancel()
+            self.gone()
+        elif websocket is not None:
+            websocket.closed()
 
-    def on_reset(self, *, is_unread: bool) -> None:
-        self.gone()
-
-    def fail(self, code: ErrorCodes) -> None:
+    def fail(self, code: Code) -> None:
         self.flow.close(code)
-        self.gone()
+        self.on_reset()
+
+    def fail_with(self, status: int, text: str) -> None:
+        reader, self.reader = self.reader, None
+        self.refuse(status, text)
+        if reader is not None:
+            reader.on_client_gone()
+
+    def check(self, now: float) -> None:
+        # Once it is answered, a request may be silent for long.
+        is_awaited = not (self.is_received or self.has_begun or self.flow.is_paused)
+        if not self.flow.is_sent:
+            if now > self.flow.sent_at + SEND_SECONDS:
+                self.fail(Code.CANCEL)
+        elif now > self.lingers_until:
+            self.flow.close(Code.NO_ERROR)
+        elif is_awaited and now > self.heard_at + self.body_seconds:
+            self.fail_with(408, "the body of the request did not arrive in time")
+
+
+class _WebSocket(Receiver):
+    """The client's end of a tunnel (loop.Pipe). It is its own receiver until the task agrees."""
+
+    def __init__(self, request: _Request, *, has_eof: bool) -> None:
+        self._request, self._flow, self.has_eof = request, request.flow, has_eof
+        self.receiver: Receiver = self
+        self.deadline = math.inf
+        self.early = bytearray()  # the stream's window limits it
+        self._has_ended = False
+
+    @property
+    def is_full(self) -> bool:
+        return self._flow.is_full and not self._has_ended
+
+    def write(self, data: bytes) -> None:
+        if not self._has_ended:
+            self._flow.send(data)
+
+    def write_eof(self) -> None:
+        if not self._has_ended:
+            self._has_ended = True
+            self._flow.send(b"", [])
+
+    def pause(self) -> None:
+        self._flow.is_paused = True
+
+    def resume(self) -> None:
+        self._flow.resume()
+
+    def finish(self) -> None:
+        self.write_eof()
+        self._request.linger()
+        self.closed()
+
+    def on_piece(self, data: bytes, is_end: bool) -> None:
+        self.has_eof = is_end
+        if is_end:
+            self.receiver.on_eof()
+        else:
+            self.receiver.on_data(data)
+
+    def on_data(self, data: bytes) -> None:
+        self.early += data
+
+    def closed(self) -> None:
+        receiver, self.receiver, self._has_ended = self.receiver, Receiver(), True
+        receiver.on_closed()
 
 
 class ClientConnection(_Connection[_Request]):
     """Hands each request to *handle*."""
 
     def __init__(self, link: Link, client: Client, handle: Callable[[Exchange], None]) -> None:
-        super().__init__(link, is_client=False)
+        super().__init__(link, {Setting.ENABLE_CONNECT_PROTOCOL: 1}, is_client=False)
         self.client, self._hand_over = client, handle
         self._new: list[_Request] = []
+        self._last_id = 0
         self._cancels, self._cancelled_at = 0.0, 0.0
 
     @property
     def is_idle(self) -> bool:
         return not self.streams
 
+    def retire(self) -> None:
+        """Have the client use another connection for its next requests."""
+        self.session.announce_end()
+        self.hold()
+
     def end(self) -> None:
         """Take no further request."""
-        if not self.is_ending:
-            self.is_ending = True
-            self.flush()
-            last = self.protocol.highest_inbound_stream_id
-            self.link.write(GoAwayFrame(last_stream_id=last).serialize())
+        self.is_ending = True
+        self.session.go_away(Code.NO_ERROR)
+        self.hold()
+
+    def count_cancel(self) -> None:
+        now = monotonic()
+        forgiven = (now - self._cancelled_at) * CANCELS_A_SECOND
+        self._cancels, self._cancelled_at = max(0.0, self._cancels - forgiven) + 1, now
+
+    def _open(self, id_: int, block: Fields | None, is_end: bool) -> None:
+        if id_ <= self._last_id or self._is_broken:  # the trailers of a stream that was reset
+            return
         if not self.streams:
-            self.link.finish()
-
-    def _handle(self, event: events.Event) -> None:
-        if isinstance(event, events.RequestReceived):
-            self._open(event)
-            return
-        if isinstance(event, events.StreamReset):
-            now = monotonic()
-            forgiven = (now - self._cancelled_at) * CANCELS_A_SECOND
-            self._cancels, self._cancelled_at = max(0.0, self._cancels - forgiven) + 1, now
-        super()._handle(event)
-
-    def _open(self, event: events.RequestReceived) -> None:
-        request = self.streams[event.stream_id] = _Request(self, event.stream_id)
-        self.link.deadline = min(self.link.deadline, monotonic() + limits.BODY_SECONDS)
-        if self.is_ending:
-            request.fail(ErrorCodes.REFUSED_STREAM)
-            return
-        own, request.fields = _split(event.headers) or ({}, [])
-        request.method, request.target = own.get(b":method", b""), own.get(b":path", b"")
-        request.authority = own.get(b":authority") or own.get(b"host", b"")
-        request.length = _length_in(own)
-        if event.stream_ended is not None and request.length == STREAMED:
-            request.length = NO_BODY if request.method in (b"GET", b"HEAD") else 0
-        is_valid = _is_token(request.method) and _is_path(request.target)
-        if not (is_valid and is_authority(request.authority)) or request.method == b"CONNECT":
-            request.refuse(400, "the request is malformed")
+            self.link.deadline = monotonic() + CHECK_SECONDS
+        self._last_id = id_
+        request = self.streams[id_] = _Request(self, id_)
+        own, request.fields = _split(block, _is_request) or ({}, [])
+        if len(self.streams) > STREAMS_MAX:
+            request.flow.close(Code.REFUSED_STREAM)
+        elif block is None:
+            request.refuse(431, f"the head of the request has over {HEAD_BYTES_MAX} bytes")
+        elif not request.read_head(own, is_end):
+            request.flow.close(Code.PROTOCOL_ERROR)
         elif len(request.fields) > FIELDS_MAX:
             request.refuse(431, f"the request has more than {FIELDS_MAX} header fields")
+        elif request.method == b"CONNECT" and own.get(b":protocol") != b"websocket":
+            request.refuse(400, "CONNECT is supported only for a WebSocket")
+        elif not (_is_path(request.target) or request.method + request.target == b"OPTIONS*"):
+            request.refuse(400, "the target of the request is not a path")
+        elif not is_authority(request.authority):
+            request.refuse(400, "the request must have one valid Host")
         else:
             self._new.append(request)
-            if own.get(b"expect", b"").lower() == b"100-continue":
-                with suppress(H2Error):
-                    self.protocol.send_headers(event.stream_id, [(b":status", b"100")])
+            if request.method == b"CONNECT":
+                request.become_upgrade()
+            elif own.get(b"expect", b"").lower() == b"100-continue":
+                self.session.inform(id_, [(b":status", b"100")])
 
-    def _handled(self) -> None:
-        """Requests are handed over only now, with their bodies and without the cancelled ones."""
+    def _handle_events(self) -> None:
+        """Requests are handed over only at the end, with their bodies, and not if cancelled."""
+        super()._handle_events()
         new, self._new = self._new, []
         if self._cancels > CANCELS_MAX:
-            self.protocol.close_connection(ErrorCodes.ENHANCE_YOUR_CALM)
-            self.break_off()
+            self.session.go_away(Code.ENHANCE_YOUR_CALM)
+            self.write()
+            self.close()
         for request in new:
             if not request.is_over:
                 self._hand_over(request)
 
+    def release(self) -> None:
+        super().release()
+        if self.link.is_full and not self._is_broken:
+            self.link.pause()  # else a client could have any number of PINGs answered into memory
+
     def on_idle(self) -> None:
         self.link.deadline = monotonic() + limits.IDLE_SECONDS
-        super().on_idle()
 
     def on_timeout(self) -> None:
         if not self.streams:
             self.end()
             return
         now = monotonic()
-        self.link.deadline = now + min(limits.BODY_SECONDS, SEND_SECONDS) / 4
+        self.link.deadline = now + CHECK_SECONDS
         for request in tuple(self.streams.values()):
-            flow = request.flow
-            # Once it is answered, a call may be silent for long, as streams of gRPC are.
-            is_awaited = not (request.is_received or request.has_begun or flow.is_paused)
-            if (flow.unsent and now > flow.sent_at + SEND_SECONDS) or (
-                is_awaited and now > request.heard_at + limits.BODY_SECONDS
-            ):
-                request.fail(ErrorCodes.CANCEL)
+            request.check(now)
 
 
 class _Call:
-    __slots__ = "_caller", "_is_reused", "flow", "trailers"
+    __slots__ = "_caller", "_has_head", "_is_head", "flow"
 
-    def __init__(self, connection: TaskConnection, id_: int, caller: Caller) -> None:
+    def __init__(self, connection: TaskConnection, id_: int, caller: Caller, method: bytes) -> None:
         self.flow = _Flow(connection, id_)
-        self.trailers: Fields = []
         self._caller: Caller | None = caller
-        self._is_reused = id_ > 1
+        self._has_head, self._is_head = False, method == b"HEAD"
 
     @property
     def is_full(self) -> bool:
@@ -428,63 +584,77 @@ class _Call:
 
     def cancel(self) -> None:
         self._caller = None
-        self.flow.close(ErrorCodes.CANCEL)
+        self.flow.close(Code.CANCEL)
 
-    def on_head(self, event: events.ResponseReceived) -> None:
-        own, fields = _split(event.headers) or ({}, [])
-        status, self._is_reused = own.get(b":status", b""), False
-        if not (len(status) == 3 and status.isdigit() and status >= b"200"):
-            self.flow.close(ErrorCodes.PROTOCOL_ERROR)
-            self.on_reset(is_unread=False)
+    def on_fields(self, block: Fields | None, is_end: bool) -> None:
+        if self._has_head:
+            if is_end and (found := _split(block, _is_trailer)):
+                self.on_piece(b"", is_end, found[1])
+            else:
+                self._fail()
+            return
+        own, fields = _split(block, _is_answer) or ({}, [])
+        text, length = own.get(b":status", b""), int(own.get(b"content-length", STREAMED))
+        status = int(text) if len(text) == 3 and text.isdigit() else 0
+        if 100 <= status < 200 and not is_end:
+            return
+        if length >= 0 and not (self._is_head or status in (204, 304)):
+            self.flow.left = length
+        self._has_head = True
+        if status < 200 or not self.flow.fits(b"", is_end):
+            self._fail()
         elif (caller := self._caller) is not None:
-            # gRPC's refusals are a head that ends the stream, and must stay one.
-            if is_end := event.stream_ended is not None:
+            if is_end:  # gRPC's refusals are a head that ends the stream, and must stay one
                 self.cancel()
-            caller.on_head(int(status), fields, _length_in(own), b"", is_end)
+            caller.on_head(status, fields, length, b"", is_end)
 
-    def on_piece(self, data: bytes) -> None:
-        if self._caller is not None:
-            self._caller.on_data(data)
-
-    def on_ended(self) -> None:
-        if (caller := self._caller) is not None:
+    def on_piece(self, data: bytes, is_end: bool, trailers: Fields | None = None) -> None:
+        if not (self._has_head and self.flow.fits(data, is_end)):
+            self._fail()
+        elif (caller := self._caller) is not None and is_end:
             self.cancel()
-            caller.on_end(self.trailers)
+            caller.on_end(trailers or [])
+        elif caller is not None:
+            caller.on_data(data)
 
-    def on_window(self) -> None:
-        if self.flow.send(b"") and self._caller is not None:
+    def on_sent(self) -> None:
+        if self._caller is not None and not self.flow.is_full:
             self._caller.on_task_drained()
+
+    def _fail(self) -> None:
+        caller, self._caller = self._caller, None
+        self.flow.close(Code.PROTOCOL_ERROR)
+        if caller is not None:
+            caller.on_failed("its answer is malformed")
 
     def on_reset(self, *, is_unread: bool) -> None:
         caller, self._caller = self._caller, None
         if caller is not None:
-            reason = "it has reset the stream, or does not speak HTTP/2 without TLS"
-            caller.on_failed(reason, is_unread=is_unread, is_stale=self._is_reused)
+            reason = "it has reset the stream, or does not speak HTTP/2"
+            is_stale = self.flow.id > 1 and not self._has_head
+            caller.on_failed(reason, is_unread=is_unread, is_stale=is_stale)
 
 
 class TaskConnection(_Connection[_Call]):
-    """Carries many calls at once."""
+    """Carries many calls at once. After a GOAWAY, the library refuses those that were not read."""
 
     def __init__(self, loop: Loop, sock: socket.socket) -> None:
-        super().__init__(Link(loop, sock, self), is_client=True)
+        super().__init__(Link(loop, sock, self), {Setting.ENABLE_PUSH: 0}, is_client=True)
+        self._scheme = b"https" if isinstance(sock, ssl.SSLSocket) else b"http"
         self.on_idle()
 
     @property
     def has_room(self) -> bool:
-        most = min(STREAMS_MAX, self.protocol.remote_settings.max_concurrent_streams)
-        is_worn = self.protocol.highest_outbound_stream_id > 1 << 30
-        return not (self.is_ending or is_worn) and len(self.streams) < most
+        most = min(STREAMS_MAX, self.session.peer_streams_max)
+        return not self.is_ending and len(self.streams) < most
 
     def start(
         self, caller: Caller, request: Exchange, target: bytes, fields: Fields, body: bytes
     ) -> _Call:
         """As http1.TaskConnection.start()."""
-        id_ = self.protocol.get_next_available_stream_id()
-        call = self.streams[id_] = _Call(self, id_, caller)
-        self.link.deadline = math.inf
         head = [
             (b":method", request.method),
-            (b":scheme", b"http"),
+            (b":scheme", self._scheme),
             (b":authority", request.authority),
             (b":path", target),
             (b"te", b"trailers"),
@@ -492,7 +662,10 @@ class TaskConnection(_Connection[_Call]):
         ]
         if request.length >= 0:
             head.append((b"content-length", b"%d" % request.length))
-        self.protocol.send_headers(id_, head, end_stream=request.is_received and not body)
+        id_ = self.session.request(head, is_end=request.is_received and not body)
+        call = self.streams[id_] = _Call(self, id_, caller, request.method)
+        self.link.deadline = math.inf
+        self.is_ending |= id_ > 1 << 30  # before the ids run out
         call.flow.send(body, [] if request.is_received and body else None)
         return call
 
@@ -502,24 +675,7 @@ class TaskConnection(_Connection[_Call]):
         if not self.streams:
             self.link.close()
 
-    def _handle(self, event: events.Event) -> None:
-        call = self.streams.get(getattr(event, "stream_id", 0))
-        match event:
-            case events.ResponseReceived() if call:
-                call.on_head(event)
-            case events.TrailersReceived() if call:
-                call.trailers = (_split(event.headers) or ({}, []))[1]
-            case events.ConnectionTerminated(last_stream_id=last):
-                self.is_ending = True
-                for unread in [one for id_, one in self.streams.items() if id_ > (last or 0)]:
-                    unread.flow.close(ErrorCodes.CANCEL)
-                    unread.on_reset(is_unread=True)
-            case _:
-                super()._handle(event)
-
     def on_idle(self) -> None:
         self.link.deadline = monotonic() + KEPT_SECONDS
-        super().on_idle()
 
-    def on_timeout(self) -> None:
-        self.end()
+    on_timeout = end

@@ -52,6 +52,12 @@ class Timed(Protocol):
     def close(self) -> None: ...
 
 
+class Held(Protocol):
+    def release(self) -> None: ...
+
+    def close(self) -> None: ...
+
+
 class Loop:
     """Its owner runs run(). Other Trio tasks may use it and its links at any time."""
 
@@ -62,7 +68,7 @@ class Loop:
         self.timed: set[Timed] = set()
         #: While a batch of events is handled: the links whose writes wait for its end. Each
         #: write wakes another process, which would take the CPU and its caches in mid-batch.
-        self.holding: list[Link] | None = None
+        self.holding: list[Held] | None = None
         self._is_checking = False
         self._nursery: trio.Nursery | None = None
 
@@ -84,6 +90,13 @@ class Loop:
         if not self._is_checking and self._nursery is not None:
             self._is_checking = True
             self._nursery.start_soon(self._check_deadlines)
+
+    def hold(self, one: Held) -> None:
+        """Call its release() at the end of this batch, or soon if there is none."""
+        if self.holding is not None:
+            self.holding.append(one)
+        else:
+            self.call_later(0, one.release)
 
     def call_later(self, seconds: float, act: Callable[[], None]) -> None:
         """For rare events, since it costs a Trio task."""
@@ -123,9 +136,13 @@ class Loop:
                 except Exception:  # a bug, which must not end the other connections
                     logger.exception("connection failed")
                     owner.close()
+            for held in holding:  # which may add more
+                try:
+                    held.release()
+                except Exception:  # as above
+                    logger.exception("connection failed")
+                    held.close()
             self.holding = None
-            for link in holding:
-                link.release()
             if monotonic() > until:
                 return
 
@@ -386,6 +403,8 @@ class TlsLink(Link):
     ) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        # For a client without SNI, the certificate is chosen by the address that it has reached.
+        self.tls.socket = sock  # type: ignore[attr-defined]
         self._is_agreed = False
         super().__init__(loop, sock, receiver)
 
@@ -435,12 +454,33 @@ class TlsLink(Link):
             self._read_eof()
 
 
+class Pipe(Protocol):
+    """An end of a tunnel: a Link, or a stream of HTTP/2."""
+
+    receiver: Receiver
+    deadline: float
+    has_eof: bool
+
+    @property
+    def is_full(self) -> bool: ...
+
+    def write(self, data: bytes) -> None: ...
+
+    def write_eof(self) -> None: ...
+
+    def pause(self) -> None: ...
+
+    def resume(self) -> None: ...
+
+    def finish(self) -> None: ...
+
+
 class Tunnel(Receiver):
     """One half of a WebSocket or the like: passes what *link* receives to *other*."""
 
     __slots__ = "_ended", "_link", "_other"
 
-    def __init__(self, link: Link, other: Link, ended: Callable[[], None] | None = None) -> None:
+    def __init__(self, link: Pipe, other: Pipe, ended: Callable[[], None] | None = None) -> None:
         self._link, self._other, self._ended = link, other, ended
         link.receiver, link.deadline = self, math.inf
         link.resume()

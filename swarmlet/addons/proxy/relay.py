@@ -13,9 +13,10 @@ from abc import ABC, abstractmethod
 from time import monotonic
 
 from swarmlet.addons.proxy.backends import Backend, Connecting
-from swarmlet.addons.proxy.exchange import Call, Exchange, Fields
+from swarmlet.addons.proxy.exchange import Call, Exchange, Fields, has_http2
 from swarmlet.addons.proxy.http1 import TaskConnection
 from swarmlet.addons.proxy.loop import Link, Tunnel
+from swarmlet.model.proxies import NO_HTTP2
 lazy from swarmlet.addons.proxy import http2
 
 #: Seconds in which a task must begin its answer, from when it was last given something to read.
@@ -25,6 +26,8 @@ SAFE_METHODS, REPEATS_MAX = (b"GET", b"HEAD", b"OPTIONS"), 3
 #: A service leaves room for one request of others for every so many of its own.
 OWN_PER_SPARE = 5
 
+#: Such a call may be quiet in both directions for any time: its client sets its deadline.
+_GRPC = b"application/grpc"
 #: The schemes that log in a connection rather than a request (RFC 4559, 6).
 _is_connection_login = re.compile(rb"(?:\A|,)\s*+(?:nego|ntlm|kerberos)", re.IGNORECASE).search
 
@@ -54,6 +57,7 @@ class Relay(ABC):
     """One try of a request. After start(), exactly one of again() and ended() is called."""
 
     __slots__ = (
+        "_answer_seconds",
         "_body_bytes",
         "_call",
         "_connecting",
@@ -99,10 +103,16 @@ class Relay(ABC):
     def start(self, target: bytes, fields: Fields, *, is_multiplexed: bool = False) -> None:
         """*is_multiplexed*: the task speaks HTTP/2."""
         self._target, self._fields, self._is_multiplexed = target, fields, is_multiplexed
-        backend = self.backend
+        backend, self._answer_seconds = self.backend, self.answer_seconds or ANSWER_SECONDS
         backend.users.add(self)
         backend.loop.time(self)
         if is_multiplexed:
+            if not has_http2():
+                self.fail(502, NO_HTTP2)
+                return
+            if self.exchange.value(b"content-type").startswith(_GRPC):
+                self.exchange.body_seconds = math.inf
+                self._answer_seconds = self.answer_seconds or math.inf
             if not self._logs_in() and (shared := backend.take_multiplexed()) is not None:
                 self._started(shared.start(self, self.exchange, target, fields, self._body()))
                 return
@@ -158,14 +168,14 @@ class Relay(ABC):
     def _started(self, call: Call) -> None:
         self._call = call
         if self._is_whole:
-            self.answer_by = monotonic() + (self.answer_seconds or ANSWER_SECONDS)
+            self.answer_by = monotonic() + self._answer_seconds
         elif call.is_full:
             self._wait_for_task()
 
     def _wait_for_task(self) -> None:
         self.exchange.pause()
         if not self.exchange.has_begun:
-            self.answer_by = monotonic() + (self.answer_seconds or ANSWER_SECONDS)
+            self.answer_by = monotonic() + self._answer_seconds
 
     def _stop(self) -> None:
         self._is_done = True
@@ -193,7 +203,7 @@ class Relay(ABC):
 
     def check(self, now: float) -> None:
         if now > self.answer_by:
-            self.fail(504, f"it took more than {self.answer_seconds or ANSWER_SECONDS:g} s")
+            self.fail(504, f"it took more than {self._answer_seconds:g} s")
 
     def on_node_lost(self) -> None:
         """An answer that has begun may still go on if the node returns."""
@@ -220,7 +230,7 @@ class Relay(ABC):
         assert self._call is not None
         self._call.end()
         if not self.exchange.has_begun:
-            self.answer_by = monotonic() + (self.answer_seconds or ANSWER_SECONDS)
+            self.answer_by = monotonic() + self._answer_seconds
 
     def on_client_drained(self) -> None:
         if self._call is not None:

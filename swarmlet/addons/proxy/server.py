@@ -19,7 +19,7 @@ import trio
 from swarmlet.addons.proxy import exchange as limits
 from swarmlet.addons.proxy import http1
 from swarmlet.addons.proxy.backends import tune
-from swarmlet.addons.proxy.exchange import Client, Exchange
+from swarmlet.addons.proxy.exchange import Client, Exchange, has_http2
 from swarmlet.addons.proxy.forwarded import Networks, is_within, origin_of
 from swarmlet.addons.proxy.loop import Link, Loop, Receiver, TlsLink
 lazy from swarmlet.addons.proxy import http2
@@ -35,16 +35,22 @@ ACCEPTS_AT_ONCE = 64
 ACCEPT_PAUSE = 0.1
 #: Seconds that requests under way have when the proxy is to stop.
 STOP_SECONDS = 5.0
-ALPN = ["h2", "http/1.1"]
+#: Seconds that they have, with WebSockets, when another process has taken over the ports.
+RETIRE_SECONDS = 3600.0
+ALPN = ["h2", "http/1.1"] if has_http2() else ["http/1.1"]
 _PREFACE = b"PRI * HTTP/2.0\r\n"
 
 
-def open_listener(address: str, port: int) -> socket.socket:
+def open_listener(address: str, port: int, *, reuse_port: bool = False) -> socket.socket:
     """Listen at *address*; at "" on all of IPv4 and IPv6. Raises OSError."""
     has_both = not address and socket.has_dualstack_ipv6()
     family = socket.AF_INET6 if has_both or ":" in address else socket.AF_INET
     sock = socket.create_server(
-        (address, port), family=family, backlog=BACKLOG, dualstack_ipv6=has_both
+        (address, port),
+        family=family,
+        backlog=BACKLOG,
+        reuse_port=reuse_port,
+        dualstack_ipv6=has_both,
     )
     tune(sock)
     return sock
@@ -53,20 +59,27 @@ def open_listener(address: str, port: int) -> socket.socket:
 class _Newcomer(Receiver):
     """Waits for a client's first bytes, which show its version of HTTP."""
 
-    __slots__ = "_client", "_handle", "_start", "link"
+    __slots__ = "_client", "_handle", "_is_retired", "_start", "link"
     is_idle = True
 
     def __init__(self, client: Client, handle: Callable[[Exchange], None]) -> None:
         self._client, self._handle, self._start = client, handle, b""
+        self._is_retired = False
         self.link: Link
 
     def on_data(self, data: bytes) -> None:
         data = self._start = self._start + data
         if len(data) < len(_PREFACE) and _PREFACE.startswith(data):
             return
-        kind = http2.ClientConnection if data.startswith(_PREFACE) else http1.ClientConnection
-        self.link.receiver = kind(self.link, self._client, self._handle)
-        self.link.receiver.on_data(data)
+        is_http2 = data.startswith(_PREFACE) and has_http2()
+        kind = http2.ClientConnection if is_http2 else http1.ClientConnection
+        connection = self.link.receiver = kind(self.link, self._client, self._handle)
+        if self._is_retired:
+            connection.retire()
+        connection.on_data(data)
+
+    def retire(self) -> None:
+        self._is_retired = True
 
     def end(self) -> None:
         self.link.close()
@@ -167,15 +180,32 @@ class Server:
         if not self._counts[address]:
             del self._counts[address]
 
+    async def retire(self) -> None:
+        """Accept nobody more, and let the clients move to the process that has the ports now.
+
+        An idle connection is not closed early, since its next request may be on its way.
+        """
+        self._close_listeners()
+        for step, seconds in ("retire", limits.IDLE_SECONDS), ("end", RETIRE_SECONDS):
+            for link in tuple(self._links):
+                getattr(link.receiver, step, lambda: None)()  # a tunnel has neither
+            await self._wait_for_clients(seconds, every=0.5)
+
     async def stop(self) -> None:
         """Accept nobody more, and give the requests under way some time."""
-        for listener in self._listeners:
-            listener.close()
+        self._close_listeners()
         for link in tuple(self._links):
             getattr(link.receiver, "end", link.finish)()
-        with trio.move_on_after(STOP_SECONDS):
+        await self._wait_for_clients(STOP_SECONDS, every=0.02)
+
+    def _close_listeners(self) -> None:
+        while self._listeners:
+            self._listeners.pop().close()
+
+    async def _wait_for_clients(self, seconds: float, *, every: float) -> None:
+        with trio.move_on_after(seconds):
             while self._links:  # noqa: ASYNC110 (callbacks change it)
-                await trio.sleep(0.02)
+                await trio.sleep(every)
 
     def _logged(self, handle: Callable[[Exchange], None], exchange: Exchange) -> None:
         exchange.on_over = self._log

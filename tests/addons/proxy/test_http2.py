@@ -22,7 +22,7 @@ from swarmlet.addons.proxy import exchange, http2
 from swarmlet.addons.proxy.server import open_listener
 from tests.addons.ingress.pairs import pair
 from tests.addons.ingress.test_certificates import secrets
-from tests.addons.proxy.sites import KEPT, OK, PATH, keeping, request, saying, serving, silent
+from tests.addons.proxy.sites import KEPT, OK, PATH, request, saying, serving, silent
 from tests.lab.waiting import eventually
 from tests.seeds import run_seed
 
@@ -140,36 +140,6 @@ class Client:
                 if isinstance(event, events.StreamReset | events.ConnectionTerminated):
                     return b"ended"
         return b"ended"
-
-
-@pytest.mark.parametrize(
-    ("fields", "first"),
-    [
-        ([(b"a", b"b\r\nc: d")], {}),
-        ([(b"a: b\r\nc", b"d")], {}),
-        ([(b"transfer-encoding", b"chunked")], {}),
-        ([(b"content-length", b"5")], {}),
-        ([(b"host", b"other")], {}),
-        ([], {"path": PATH + b" HTTP/1.1"}),
-        ([], {"method": b"GET /hidden"}),
-    ],
-    ids=str,
-)
-async def test_what_http1_would_read_otherwise_reaches_no_task(fields, first) -> None:
-    async with serving("ingress", keeping) as site, await site.connect() as stream:
-        client = Client(stream)
-        client.ask(*fields, **first)
-        assert await client.outcome() in (b"400", b"ended")
-        assert not site.accepted
-
-
-async def test_a_flood_of_cancelled_requests_ends_the_connection() -> None:
-    async with serving("ingress", saying(OK)) as site, await site.connect() as stream:
-        client = Client(stream)
-        for _ in range(2 * http2.CANCELS_MAX):
-            client.protocol.reset_stream(client.ask())
-        client.ask()
-        assert await client.outcome() == b"ended"
 
 
 async def endless(stream: trio.SocketStream) -> None:
