@@ -10,7 +10,7 @@ from swarmlet.sitefile import table
 from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.client.sync import Refused
 lazy from swarmlet.fields.errors import SpecError
-lazy from swarmlet.model.proxies import read_proxy
+lazy from swarmlet.model.proxies import NO_HTTP2, read_proxy
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -61,7 +61,9 @@ def enable_proxy(app: App, name: str, title: str, document: dict[str, Any]) -> N
     for trouble in troubles_of(title, nodes):
         complain(trouble)
     if any(node["State"] == "failed" for node in nodes):
-        raise Failure(f"{title} stays enabled, and keeps trying; --listen chooses another port")
+        is_port = any(node["Error"] not in ("", NO_HTTP2) for node in nodes)
+        advice = "; --listen chooses another port" if is_port else ""
+        raise Failure(f"{title} stays enabled, and keeps trying{advice}")
 
 
 def wait_for_nodes(app: App, path: str, is_whole: Callable[[Any], bool] = bool) -> Any:

@@ -25,7 +25,7 @@ from swarmlet.daemon.proxyfeed import Follower
 from swarmlet.daemon.proxytable import write_secrets, write_services
 from swarmlet.http.exchange import ApiError
 from swarmlet.model import Issuers, Proxy, Table
-from swarmlet.model.proxies import DASHBOARD, FUNCTIONS, INGRESS, PROXIES, write_proxy
+from swarmlet.model.proxies import DASHBOARD, FUNCTIONS, INGRESS, NO_HTTP2, PROXIES, write_proxy
 from swarmlet.model.requestcounts import RequestCounts
 from swarmlet.runtime.helperprocess import Program, stop_helper, supervise
 from swarmlet.util.waiting import Notifier, wait_any
@@ -111,7 +111,9 @@ class NodeProxies:
         return f"unix://{self._socket_path}", json.dumps(document)
 
     async def _supervise(self, name: str) -> None:
-        program = Program(name, f"swarmlet.addons.{name}", oom_score_adj=OOM_SCORE_ADJ)
+        # Two gateways would both work on the queue of calls, so only the ingress hands over.
+        module = f"swarmlet.addons.{name}"
+        program = Program(name, module, oom_score_adj=OOM_SCORE_ADJ, hands_over=name == INGRESS)
         arguments, changed = partial(self._arguments, name), partial(self._wait_changed, name)
         await supervise(
             self._run_dir, program, arguments, changed, partial(_stop, self._run_dir, name)
@@ -126,18 +128,24 @@ class NodeProxies:
         arguments = self._arguments(name)
         if name == DASHBOARD:
             return self._settings(name), self._dashboard.error(arguments)
-        errors = (one.error for one in self._followers if arguments and one.name == arguments[1])
-        return self._settings(name), next(errors, None)
+        errors = (
+            one.error or "" for one in self._active() if arguments and one.name == arguments[1]
+        )
+        return self._settings(name), max(errors, default=None)
+
+    def _active(self) -> list[Follower]:
+        """Without those that are starting, or that are replaced and finish their requests."""
+        return [one for one in self._followers if one.error is not None]
 
     def request_counts(self) -> list[tuple[str, RequestCounts]]:
-        return [pair for follower in self._followers for pair in follower.counts.items()]
+        return [pair for follower in self._active() for pair in follower.counts.items()]
 
     def has_ingress(self) -> bool:
-        return any(one.is_ingress and one.error == "" for one in self._followers)
+        return any(one.is_ingress and one.error in ("", NO_HTTP2) for one in self._followers)
 
     def recent_errors(self) -> dict[str, list[tuple[int, int]]]:
         now = trio.current_time()
-        recent = (pair for follower in self._followers for pair in follower.recent.items())
+        recent = (pair for follower in self._active() for pair in follower.recent.items())
         return {service: one.windows(now) for service, one in recent}
 
     # What they follow.

@@ -13,6 +13,9 @@ standard error. It ends in order on SIGTERM.
 Whatever must outlive the process itself, such as a listening socket, belongs into the zygote's
 store (fdstore.py). <run directory>/helpers/<name> identifies the process, and nothing is written
 anywhere else.
+
+A program that hands over is not stopped for another release or command. The new process starts
+beside it, finds it by predecessors(), and ends it. Until then it is recorded as <name>.<pid>.
 """
 
 from __future__ import annotations
@@ -51,6 +54,8 @@ KILL_SECONDS = 10.0
 #: recorded the process, no line comes, so no process runs that the next daemon would not find.
 _GATE = 'read -r _ && exec "$@" </dev/null'
 
+_PREDECESSORS = "SWARMLET_PREDECESSORS"
+
 
 @dataclass(frozen=True, slots=True)
 class Program:
@@ -63,6 +68,7 @@ class Program:
     stop_seconds: float = 10.0
     #: As in proc_pid_oom_score_adj(5): -1000 exempts it from the OOM killer.
     oom_score_adj: int = 0
+    hands_over: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +97,19 @@ class HelperProcess:
 
     async def run(self) -> None:
         """Keep a process running until cancelled, which leaves it running."""
+        process = _find(self._path) if self._program.hands_over else None
+        if process is not None and process.identity != self._identity:
+            with suppress(OSError):  # then it is stopped first
+                self._path.rename(f"{self._path}.{process.pid}")
+        async with trio.open_nursery() as nursery:
+            for path in self._replaced():
+                nursery.start_soon(_forget_when_ended, path)
+            await self._keep_running()
+
+    def _replaced(self) -> list[Path]:
+        return list(self._path.parent.glob(f"{self._path.name}.[0-9]*"))
+
+    async def _keep_running(self) -> None:
         backoff = Backoff(BACKOFF_MIN, BACKOFF_MAX)
         while True:
             began = trio.current_time()
@@ -110,13 +129,14 @@ class HelperProcess:
 
     async def stop(self) -> None:
         """End the process if there is one, whichever daemon has started it. Raises OSError."""
-        if (process := _find(self._path)) is not None:
-            with _opened(process) as pidfd:
-                if pidfd is not None and not await self._end(pidfd):
-                    raise OSError(f"the process {process.pid} does not end after SIGKILL")
-            _reap(process)
-            logger.info("helper process stopped name=%s", self._program.name)
-        self._path.unlink(missing_ok=True)
+        for path in (self._path, *self._replaced()):
+            if (process := _find(path)) is not None:
+                with _opened(process) as pidfd:
+                    if pidfd is not None and not await self._end(pidfd):
+                        raise OSError(f"the process {process.pid} does not end after SIGKILL")
+                _reap(process)
+                logger.info("helper process stopped name=%s", self._program.name)
+            path.unlink(missing_ok=True)
         with suppress(OSError):  # other programs run
             self._path.parent.rmdir()
 
@@ -147,6 +167,10 @@ class HelperProcess:
 
     def _start(self) -> _Process:
         self._path.parent.mkdir(mode=0o700, exist_ok=True)
+        # With NOTIFY_SOCKET the process would pass for the daemon to systemd.
+        environment = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"}
+        if replaced := [(one.start_ticks, one.pid) for one in map(_find, self._replaced()) if one]:
+            environment[_PREDECESSORS] = json.dumps(sorted(replaced, reverse=True))
         gate, opener = os.pipe2(os.O_CLOEXEC)
         try:
             child = subprocess.Popen(
@@ -154,8 +178,7 @@ class HelperProcess:
                 stdin=gate,
                 stdout=2,
                 start_new_session=True,
-                # With it the process would pass for the daemon to systemd.
-                env={name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"},
+                env=environment,
             )
             pid, child.returncode = child.pid, 0  # from here on it is followed as an adopted one is
             try:
@@ -216,6 +239,24 @@ async def stop_helper(run_dir: Path, name: str) -> None:
 def running_helpers(run_dir: Path) -> list[int]:
     """Return the pids of the helper processes of *run_dir*."""
     return [process.pid for path in run_dir.glob(f"{FOLDER}/[!.]*") if (process := _find(path))]
+
+
+def predecessors() -> Iterator[tuple[int, int]]:
+    """In a helper process: yield the pid and a pidfd of each that it replaces, the newest first."""
+    for ticks, pid in json.loads(os.environ.get(_PREDECESSORS, "[]")):
+        with _opened(_Process(pid, ticks, [])) as pidfd:
+            if pidfd is not None and not _has_ended(pidfd):
+                yield pid, pidfd
+
+
+async def _forget_when_ended(path: Path) -> None:
+    with suppress(OSError):
+        if (process := _find(path)) is not None:
+            with _opened(process) as pidfd:
+                if pidfd is not None:
+                    await trio.lowlevel.wait_readable(pidfd)
+            _reap(process)
+        path.unlink()  # noqa: ASYNC240 (in memory)
 
 
 def _find(path: Path) -> _Process | None:

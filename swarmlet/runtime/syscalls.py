@@ -169,6 +169,7 @@ NR_FSMOUNT = 432
 NR_PIDFD_OPEN = 434
 NR_CLONE3 = 435
 NR_CLOSE_RANGE = 436
+NR_PIDFD_GETFD = 438
 NR_MOUNT_SETATTR = 442
 NR_QUOTACTL_FD = 443
 NR_LANDLOCK_CREATE_RULESET = 444
@@ -534,6 +535,14 @@ def pidfd_open(pid: int) -> int:
     fd = _syscall(NR_PIDFD_OPEN, pid, 0)
     if fd < 0:
         _fail(f"pidfd_open {pid}")
+    return int(fd)
+
+
+def pidfd_getfd(pidfd: int, number: int) -> int:
+    """Return a copy of the process's descriptor *number*. It takes the right to trace it."""
+    fd = _syscall(NR_PIDFD_GETFD, pidfd, number, 0)
+    if fd < 0:
+        _fail(f"pidfd_getfd {number}")
     return int(fd)
 
 

@@ -115,6 +115,27 @@ async def test_another_release_or_command_replaces_it(
     assert not exists(second)
 
 
+async def test_a_program_that_hands_over_runs_beside_those_that_it_replaces(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pids: list[int] = []
+    for word in ("first", "second", "third"):
+        program = replace(site.with_argument(word), hands_over=True, stop_seconds=30)
+        async with site.daemon(program):
+            pids.append(await site.started(len(pids) + 1))
+    assert sorted(running_helpers(site.run_dir)) == sorted(pids)
+    for entry in (await trio.Path(f"/proc/{pids[2]}/environ").read_text()).split("\0"):
+        if entry.startswith("SWARMLET_PREDECESSORS="):
+            monkeypatch.setenv(*entry.split("="))
+    assert {pid for pid, _ in helperprocess.predecessors()} == {*pids[:2]}
+    async with site.daemon(program) as helper:
+        os.kill(pids[0], signal.SIGKILL)
+        await eventually(lambda: not exists(pids[0]))
+    await helper.stop()
+    assert sorted(site.pids("stopped")) == sorted(pids[1:])
+    assert not (site.run_dir / helperprocess.FOLDER).exists()
+
+
 async def test_one_that_ignores_sigterm_is_killed(site: Site) -> None:
     async with site.daemon(site.with_argument("deaf")) as helper:
         pid = await site.started(1)

@@ -6,12 +6,15 @@ are in one epoll instance, which one Trio task serves, and everything else is ca
 The life of a request
     1. server.py accepts a client, and loop.py reads and writes its socket, with TLS if it has that.
     2. http1.py or http2.py parses the request into an Exchange (exchange.py), and hands it to the
-       ingress or the gateway.
+       ingress or the gateway. http2.py uses libnghttp2 (nghttp2.py), and repairs.py rewrites the
+       odd heads of HTTP/1.1 that are to pass.
     3. They choose one of the tasks that the daemon has named (feed.py), and let forwarded.py say
        who the client is.
     4. relay.py gets a connection to that task from its Backend (backends.py), and passes on both
        bodies as they come. Whichever side reads slowly pauses the other.
     An answer that needs Trio, such as one of the gateway's own API, goes through bridge.py.
+
+program.py runs a proxy as a process, which takes over the ports of the one before (handover.py).
 
 What always holds
     - No byte of a client's framing reaches a task. Each request is parsed strictly and written

@@ -149,8 +149,8 @@ class Feed:
         self.changed.ring()
         self._news.ring()
 
-    def report(self, error: str) -> None:
-        """Tell the daemon why this proxy does not serve, or with "" that it does."""
+    def report(self, error: str | None) -> None:
+        """Tell the daemon why this proxy does not serve; "" if it does, and None if it ends."""
         self._error = error
         self._news.ring()
 

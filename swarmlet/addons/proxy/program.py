@@ -6,27 +6,27 @@ import gc
 import json
 import logging
 import signal
-import socket
 import ssl
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack
 
 import trio
 
-from swarmlet.addons.proxy.exchange import Exchange
+from swarmlet.addons.proxy import handover
+from swarmlet.addons.proxy.exchange import Exchange, has_http2
 from swarmlet.addons.proxy.feed import Feed
 from swarmlet.addons.proxy.forwarded import parse_networks
 from swarmlet.addons.proxy.loop import Loop
-from swarmlet.addons.proxy.server import Server, open_listener
+from swarmlet.addons.proxy.server import Server
 from swarmlet.client.asyncclient import Daemon
 from swarmlet.client.sync import ClientError
 from swarmlet.model import Proxy
-from swarmlet.model.proxies import INGRESS, listeners_of, read_proxy
+from swarmlet.model.proxies import INGRESS, NO_HTTP2, read_proxy
+from swarmlet.runtime.helperprocess import predecessors
 
 logger = logging.getLogger(__name__)
 
-#: Seconds between two tries to listen, where a node runs the proxy.
+#: Seconds between two tries to listen or to load a missing library, where a node runs the proxy.
 LISTEN_EVERY = 1.0
 #: Seconds for which clients wait in the kernel at the start, until the routes are known.
 ROUTES_SECONDS = 5.0
@@ -45,20 +45,6 @@ def start_logging(name: str) -> None:
     logging.basicConfig(level=logging.INFO, format=f"%(asctime)s %(levelname)s {name}: %(message)s")
 
 
-def _listen(settings: Proxy) -> list[tuple[socket.socket, bool]]:
-    """Return all listeners, each with whether it has TLS. Raises ClientError."""
-    with ExitStack() as opened:
-        listeners = []
-        for address, port, is_tls in listeners_of(settings):
-            try:
-                listeners.append((opened.enter_context(open_listener(address, port)), is_tls))
-            except OSError as exc:
-                reason = str(exc.strerror).partition(" (")[0]
-                raise ClientError(f"{address}:{port} cannot be listened on: {reason}") from None
-        opened.pop_all()
-    return listeners
-
-
 async def serve(
     daemon: Daemon,
     settings: Proxy,
@@ -72,6 +58,7 @@ async def serve(
 ) -> None:
     """Serve until SIGTERM. Raises ClientError if it cannot listen, unless a node supervises it.
 
+    A supervised one takes SIGINT for the news that it is replaced (handover.py).
     *listening* is called when the ports are open, before any client is accepted.
     """
     trusted = parse_networks(settings.trusted)
@@ -83,7 +70,7 @@ async def serve(
         error = ""
         while True:
             try:
-                listeners = _listen(settings)
+                listeners = handover.listen(settings)
                 break
             except ClientError as exc:
                 if not supervised_as:
@@ -92,21 +79,44 @@ async def serve(
                     logger.error("%s", error)
                     feed.report(error)
             await trio.sleep(LISTEN_EVERY)
-        listening()
         with trio.move_on_after(ROUTES_SECONDS):
             await feed.changed.wait_beyond(0)
+        while feed.table is None and any(predecessors()):  # noqa: ASYNC110 (they serve meanwhile)
+            await trio.sleep(LISTEN_EVERY)
+        handover.retire_predecessors()
+        listening()
         for sock, is_tls in listeners:
             address = sock.getsockname()[0]
             port = server.serve(sock, context if is_tls else None)
             place = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
             print(f"{what} are served at {'https' if is_tls else 'http'}://{place}", flush=True)
-        feed.report("")
+        error = NO_HTTP2 if settings.id == INGRESS and not has_http2() else ""
+        feed.report(error)
         gc.freeze()  # else each full collection would stall all requests to look at the modules
+        if error:
+            logger.warning("%s", error)
+        while error and supervised_as:
+            await trio.sleep(LISTEN_EVERY)
+            if has_http2.__wrapped__():
+                signal.raise_signal(signal.SIGTERM)  # the daemon starts another
+
+    async def retire(scope: trio.CancelScope) -> None:
+        await server.retire()
+        scope.cancel()
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(lambda: feed.follow(daemon, **query))
-            nursery.start_soon(begin)
-            await anext(signals)
+            async with trio.open_nursery() as serving:
+                serving.start_soon(begin)
+                number = await anext(signals)
+                serving.cancel_scope.cancel()
+            if supervised_as and number == signal.SIGINT:
+                feed.report(None)
+                async with trio.open_nursery() as retiring:
+                    retiring.start_soon(retire, retiring.cancel_scope)
+                    while await anext(signals) != signal.SIGTERM:
+                        pass
+                    retiring.cancel_scope.cancel()
             await server.stop()
             nursery.cancel_scope.cancel()
