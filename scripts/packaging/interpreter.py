@@ -33,6 +33,9 @@ UNUSED = """__pycache__ site-packages config-* test idlelib tkinter turtle* curs
     _tkinter* _curses* readline* _remote_debugging* _uuid*""".split()  # noqa: SIM905
 #: The zygote executes Python from a mount without a path, so this one must be the host's.
 FROM_HOST = {"libgcc_s.so.1"}
+#: What swarmlet loads by ctypes and a host may lack, by conda-forge's package. An upgrade installs
+#: no dependencies. The loader finds them by the search path of Python's own binaries.
+LOADED = {"libnghttp2": "libnghttp2.so.14"}
 
 
 def say(text: str) -> None:
@@ -82,7 +85,7 @@ def make_base(tree: Path, architecture: str, python: Path, requirements: Sequenc
     """Fill *tree* with all of a package but swarmlet. *python* is one that runs on this machine."""
     with tempfile.TemporaryDirectory(dir=tree.parent) as scratch:
         forge = Path(scratch, "forge")
-        fetch(forge, architecture, prefix=PREFIX)
+        fetch(forge, architecture, *LOADED, prefix=PREFIX)
         _copy_python(forge, tree)
     say("installing the libraries")
     machine = MACHINES[architecture][0]
@@ -117,6 +120,9 @@ def _copy_python(forge: Path, tree: Path) -> None:
         text = re.sub(r"'TZPATH': .*", "'TZPATH': '/usr/share/zoneinfo',", settings.read_text())
         settings.write_text(text)
     copied = {f"bin/python{PYTHON}"}
+    for name in LOADED.values():
+        shutil.copy2(forge / "lib" / name, tree / "lib" / name)
+        copied.add(f"lib/{name}")
     waiting = list(_programs(tree))
     while waiting:
         for name in re.findall(r"\(NEEDED\).*\[(.+)\]", run("readelf", "-d", waiting.pop())):

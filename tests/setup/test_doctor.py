@@ -213,7 +213,7 @@ def test_without_root_it_tells_what_it_can(
     told = json.loads(capsys.readouterr().out)
     states = {one["name"]: one["status"] for one in told["findings"]}
     assert states["vxlan"] == "unknown"
-    assert states["libnftables.so.1"] == "found"
+    assert states["libnftables.so.1"] == states["libnghttp2.so.14"] == "found"
     assert "root" in told["summary"]
 
 

@@ -22,6 +22,7 @@ import acme.client, compression.zstd, google.protobuf, lzma, sqlite3, ssl, zonei
 import swarmlet.daemon.manager, swarmlet.daemon.membership, swarmlet.stack.compose.schema
 print(ssl.get_default_verify_paths().capath, zoneinfo.TZPATH, zoneinfo.ZoneInfo("Europe/Oslo"))
 """
+LOADED = "import swarmlet.addons.proxy.http2; print(open('/proc/self/maps').read())"
 #: The program and the unit of an installation with pip in /opt/swarmlet.
 AS_THE_MANUAL_SAYS = """
 install -D "$1" /opt/swarmlet/bin/swarmlet
@@ -64,10 +65,11 @@ def test_the_debian_package_has_all_that_a_host_needs(tmp_path: Path) -> None:
     files = set(tree.rglob("*"))
     probed = said(tree / "bin/python3", "-c", PROBE)
     assert probed == "/etc/ssl/certs ('/usr/share/zoneinfo',) Europe/Oslo\n"
+    assert f"{tree}/lib/libnghttp2.so.14" in said(tree / "bin/python3", "-c", LOADED)
     assert set(tree.rglob("*")) == files, "all was compiled ahead"
     assert '"swarmlet service create"' in (tree / "share/man/man1/swarmlet.1").read_text()
     licenses = (tmp_path / "usr/share/doc/swarmlet/copyright").read_text()
-    assert all(f"\n{name} " in licenses for name in ("python", "openssl", "trio"))
+    assert all(f"\n{name} " in licenses for name in ("python", "openssl", "libnghttp2", "trio"))
 
 
 @pytest.mark.level5

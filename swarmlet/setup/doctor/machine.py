@@ -21,6 +21,7 @@ from overlay.rtnetlink import NetlinkSocket
 from swarmlet.client.sync import Client, ClientError
 from swarmlet.engine.volumes.replicated import FOLDER, REQUIREMENTS, missing_requirements
 from swarmlet.model.nodefacts import storage_port
+from swarmlet.model.proxies import HTTP2_LIBRARY
 from swarmlet.runtime.mounttable import file_system_of, read_mountinfo
 from swarmlet.setup.doctor import traffic
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature
@@ -114,6 +115,7 @@ CAPABILITIES = {"CAP_NET_ADMIN": 12, "CAP_SYS_ADMIN": 21, "CAP_SYS_RESOURCE": 24
 LIBRARIES = {
     "libnftables.so.1": ("rules for VIPs and published ports", "apt-get install libnftables1"),
     "libseccomp.so.2": ("the seccomp filter of containers", "apt-get install libseccomp2"),
+    HTTP2_LIBRARY: ("HTTP/2 and gRPC at the ingress", "apt-get install libnghttp2-14"),
 }
 #: program -> (what for, how to get it); swarmlet itself calls none but wireguard-go.
 PROGRAMS = {
@@ -186,7 +188,10 @@ def tools() -> list[Finding]:
             error = None
         except OSError as failure:
             error = str(failure)
-        found.append(feature(TOOLS, name, error, why=why, fix=fix, detail="loads"))
+        optional = name == HTTP2_LIBRARY
+        found.append(
+            feature(TOOLS, name, error, why=why, fix=fix, optional=optional, detail="loads")
+        )
     for name, (why, fix) in PROGRAMS.items():
         path = shutil.which(name)
         error = None if path else "not on the PATH"
