@@ -1,8 +1,9 @@
 """What does a request through the ingress cost, beside Traefik, Caddy and nginx?
 
 Each proxy runs on the first of two hosts, and sends to the same tasks: an nginx on each host that
-answers with 1 KiB. `wrk` and `h2load` ask from the LAN. The CPU time is that of the proxy's
-processes, with the kernel's share. Traefik is not in Debian; put conda-forge's on the PATH.
+answers with 1 KiB. `wrk` and `h2load` ask from the LAN, with a browser's header fields. The CPU
+time is that of the proxy's processes, with the kernel's share. Traefik is not in Debian, and its
+Caddy is old; put conda-forge's on the PATH.
 """
 
 from __future__ import annotations
@@ -24,6 +25,22 @@ from tests.lab.kernel import children_of
 SECONDS, SECONDS_QUICK = 5, 2
 PORT = 8080
 BODY = "x" * 1024
+#: What Chromium sends when a page fetches something.
+BROWSER = (
+    'sec-ch-ua: "Chromium";v="156", "Not=A?Brand";v="24"',
+    "sec-ch-ua-mobile: ?0",
+    'sec-ch-ua-platform: "Linux"',
+    "user-agent: Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) "
+    "Chrome/156.0.0.0 Safari/537.36",
+    "accept: */*",
+    "sec-fetch-site: same-origin",
+    "sec-fetch-mode: cors",
+    "sec-fetch-dest: empty",
+    "referer: https://near.bench.test/",
+    "accept-encoding: gzip, deflate, br, zstd",
+    "accept-language: en-US,en;q=0.9",
+    "cookie: session=0123456789abcdef0123456789abcdef",
+)
 #: nginx deletes its pid file when it ends, so that must be a file of its own.
 NGINX = """
 daemon off; user root; pid {pid}; error_log stderr; worker_processes 1;
@@ -38,7 +55,7 @@ class Case(NamedTuple):
     service: str = "near"
     scheme: str = "http"
     is_post: bool = False
-    is_http2: bool = False
+    streams: int = 0  # of each client, with HTTP/2
 
 
 FEW_ROUTES = (
@@ -48,7 +65,9 @@ FEW_ROUTES = (
     Case("POST, TLS", scheme="https", is_post=True),
     Case("GET, task on another node", service="far"),
     *(Case(f"GET, {clients} clients", clients) for clients in (10, 500, 1000)),
-    Case("GET, HTTP/2", 5, scheme="https", is_http2=True),
+    Case("GET, HTTP/2", 5, scheme="https", streams=10),
+    Case("POST, HTTP/2", 5, scheme="https", is_post=True, streams=10),
+    Case("GET, HTTP/2, one stream each", scheme="https", streams=1),
 )
 MANY_ROUTES = (Case("GET, 1000 routes"),)
 
@@ -147,8 +166,10 @@ class Bench:
     async def _load(self, case: Case) -> tuple[int, float]:
         """Return the number of answers, and the seconds that they took."""
         host, address = f"{case.service}.bench.test", self._host.address
-        if case.is_http2:
-            words = ["h2load", "-D", str(self._seconds), "-c", str(case.clients), "-m", "10"]
+        fields = [word for field in BROWSER for word in ("-H", field)]
+        if case.streams:
+            words = ["h2load", f"-D{self._seconds}", f"-c{case.clients}", f"-m{case.streams}"]
+            words += [*fields, *(("-d", self._write("body", BODY)) if case.is_post else ())]
             words += [f"--connect-to={address}:443", f"https://{host}/"]
             said = (await self._lab.client(*words)).stdout
             found = re.search(r"status codes: (\d+) 2xx, 0 3xx, 0 4xx, 0 5xx", said)
@@ -161,7 +182,7 @@ class Bench:
         '''
         script += f'wrk.method = "POST"\nwrk.body = "{BODY}"\n' * case.is_post
         words = ["prlimit", "--nofile=20000", "wrk", "-t1", f"-c{case.clients}", "--timeout=20s"]
-        words += [f"-d{self._seconds}s", "-s", self._write("wrk.lua", script)]
+        words += [f"-d{self._seconds}s", "-s", self._write("wrk.lua", script), *fields]
         said = (await self._lab.client(*words, f"{case.scheme}://{host}/")).stdout
         found = re.search(r"(\d+) requests in ([\d.]+)s", said)
         assert found is not None, said
