@@ -48,11 +48,12 @@ MAY_IMPORT = {
     "transport grpc docker identity.fleetca sitefile.table sitefile.settings sitefile.changes",
     "stack": "api.convert addons.ingress client model docker",
     "sitefile": "stack model docker",
-    "addons": "sitefile runtime.syscalls runtime.mounttable stack client http images model "
-    "grpc docker",
+    "addons": "sitefile runtime.syscalls runtime.mounttable runtime.helperprocess stack client "
+    "http images model grpc docker",
     "upgrade": "model client runtime",
     "adopt": "stack api.convert client model",
-    "setup": "model.nodefacts model.versions upgrade overlay engine network runtime client",
+    "setup": "model.nodefacts model.proxies model.versions upgrade overlay engine network runtime "
+    "client",
     "cli": "sitefile stack addons setup upgrade adopt daemon client api.convert build.patterns "
     "images model docker",
     "daemon": "upgrade.layout raft overlay api http agent engine network "

@@ -19,8 +19,8 @@ from swarmlet.addons.proxy.server import open_listener
 from swarmlet.client.sync import ClientError
 from swarmlet.model import Proxy
 from swarmlet.model.proxies import listeners_of
-from swarmlet.runtime import syscalls
 from swarmlet.runtime.helperprocess import predecessors
+from swarmlet.runtime.syscalls import pidfd_getfd, pidfd_send_signal
 
 #: Replaced processes that may still finish their requests. Older ones are stopped.
 DRAINING_MAX = 3
@@ -87,7 +87,7 @@ def _old_listeners() -> list[socket.socket]:
 
 def _copy_listener(pidfd: int, number: int) -> socket.socket | None:
     with suppress(OSError), ExitStack() as stack:
-        stack.callback(os.close, fd := syscalls.pidfd_getfd(pidfd, number))
+        stack.callback(os.close, fd := pidfd_getfd(pidfd, number))
         sock = socket.socket(fileno=fd)
         stack.callback(sock.detach)
         is_internet = sock.family in (socket.AF_INET, socket.AF_INET6)
@@ -100,4 +100,4 @@ def _copy_listener(pidfd: int, number: int) -> socket.socket | None:
 
 def _signal(pidfd: int, number: int) -> None:
     with suppress(ProcessLookupError):
-        syscalls.pidfd_send_signal(pidfd, number)
+        pidfd_send_signal(pidfd, number)
