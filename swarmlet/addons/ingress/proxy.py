@@ -31,7 +31,7 @@ from swarmlet.addons.ingress.table import Destination, Index, cookie_value, rout
 from swarmlet.addons.proxy import program
 from swarmlet.addons.proxy.backends import Backend
 from swarmlet.addons.proxy.bridge import Waiter
-from swarmlet.addons.proxy.exchange import Exchange, Fields
+from swarmlet.addons.proxy.exchange import Exchange, Fields, has_http2
 from swarmlet.addons.proxy.feed import Feed, Service, Table
 from swarmlet.addons.proxy.forwarded import (
     forwarded_fields,
@@ -60,7 +60,7 @@ RETRY_SECONDS, RETRY_PAUSE = 5.0, 0.1
 HTTPS_PORT = 443
 #: The modules that the first HTTP/2 request, certificate and hash need, and their libraries.
 _LOADED_LATER = (
-    *("swarmlet.addons.proxy.http2", "h2"),
+    *(["swarmlet.addons.proxy.http2"] if has_http2() else []),
     *("swarmlet.model.servercertificates", "cryptography"),
     "bcrypt",
 )
