@@ -12,13 +12,14 @@ packages_recommended=$(sed -n 's/^Recommends: //p' scripts/packaging/debian/cont
 # What the daemon, the lab and the tests call. curl is for the scripts. The distribution's Python runs
 # ufw, firewalld and the first release.
 packages_needed="$packages_recommended nftables iptables libnftables1 libseccomp2 conntrack iproute2 util-linux mount
-  procps busybox-static curl ca-certificates tzdata python3 python3-venv"
+  libnghttp2-14 procps busybox-static curl ca-certificates tzdata python3 python3-venv"
 # What some tests hold us to besides: a registry, the tools that others make images with, other
 # runtimes and an init for them, a compiler for a stand-in, a file system by FUSE, journald, a TPM with the
-# libraries that systemd needs for it, SQLite, PostgreSQL, an ACME CA, a DNS server, Prometheus, a browser, git and
-# OpenSSL.
+# libraries that systemd needs for it, SQLite, PostgreSQL, an ACME CA, a DNS server, Prometheus, a browser, git,
+# OpenSSL and nghttp.
 packages_of_tests="docker-registry skopeo umoci podman crun runc containerd tini gcc catatonit libc6-dev bindfs
-  systemd swtpm tpm2-tools sqlite3 binutils xz-utils zstd pebble knot prometheus chromium postgresql git openssl"
+  systemd swtpm tpm2-tools sqlite3 binutils xz-utils zstd pebble knot prometheus chromium postgresql git openssl
+  nghttp2-client"
 
 # packages NAME...: install those of these Debian packages that are missing.
 packages() {
