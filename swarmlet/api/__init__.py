@@ -9,6 +9,7 @@ The life of a call
     cluster/      handlers: the swarm, nodes, services, tasks, secrets, configs
     containers/   handlers: containers here, and tasks' on other nodes
     host/         handlers: images, volumes, networks, the daemon and its disk
+    nodes/        handlers: another node's API, logs and shell, through a manager
     monitoring/   handlers: whether the swarm is well, and metrics
     users/        users, their sessions, and the gate in front of users.sock
     distribution/ the image registry that each node serves

@@ -16,6 +16,7 @@ lazy from swarmlet.api.fleet import routes as fleet
 lazy from swarmlet.api.host import build, directories, disk, images, registries, volumes
 lazy from swarmlet.api.monitoring import alerts
 lazy from swarmlet.api.monitoring import routes as monitoring
+lazy from swarmlet.api.nodes import routes as nodes
 lazy from swarmlet.api.users import routes as users
 
 __all__ = [
@@ -68,6 +69,10 @@ LATE_ROUTES = (
     ),
     LateRoutes(
         lambda: (*volumes.ROUTES, *directories.ROUTES), "/(swarmlet/)?(volumes|directories)"
+    ),
+    LateRoutes(
+        lambda: nodes.ROUTES,
+        "/swarmlet/(report|history/shells|nodes/[^/]+/(connect|logs|doctor|shell|resize|report)$)",
     ),
     LateRoutes(lambda: membership.ROUTES),
     LateRoutes(routes.of_swarm),

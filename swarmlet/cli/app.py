@@ -11,7 +11,7 @@ import sys
 
 lazy from swarmlet.client import contexts
 lazy from swarmlet.client.remote import transport_for
-lazy from swarmlet.client.site import SiteTransport
+lazy from swarmlet.client.site import NodeTransport, SiteTransport
 lazy from swarmlet.client.sync import Client
 
 TYPE_CHECKING = False
@@ -45,9 +45,9 @@ class Misuse(Exception):
 class App:
     """What every command gets: where the daemon is, and the client of its API."""
 
-    def __init__(self, host: str = "", context: str = "", site: str = "") -> None:
-        """The values of the flags. With a *site*, the other two name its hub."""
-        self._flags, self.site = (host, context), site
+    def __init__(self, host: str = "", context: str = "", site: str = "", node: str = "") -> None:
+        """The values of the flags. A *node* is reached through the *site*, and that by its hub."""
+        self._flags, self.site, self.node = (host, context), site, node
         self._target: dict[str, str] | None = None
         self._transport: Transport | None = None
         self._client: Client | None = None
@@ -56,6 +56,8 @@ class App:
     @property
     def host(self) -> str:
         """Raises ClientError for a context that cannot be used."""
+        if self.node:
+            return f"node {self.node}"
         if self.site:
             return f"site {self.site}"
         if self._target is None:
@@ -65,16 +67,19 @@ class App:
     @property
     def is_remote(self) -> bool:
         """Whether the daemon is on another machine, and so has other files than this one."""
-        return bool(self.site) or self.host.startswith(REMOTE_SCHEMES)
+        return bool(self.site or self.node) or self.host.startswith(REMOTE_SCHEMES)
 
     @property
     def has_flags(self) -> bool:
         """Whether the command line itself says where the daemon is."""
-        return any((*self._flags, self.site))
+        return any((*self._flags, self.site, self.node))
 
     @property
     def transport(self) -> Transport | None:
-        if self._transport is None and self.site:
+        if self._transport is None and self.node:
+            manager = App(*self._flags, self.site)
+            self._transport = NodeTransport(lambda: manager.for_thread().client, self.node)
+        elif self._transport is None and self.site:
             hub = App(*self._flags)
             self._transport = SiteTransport(lambda: hub.for_thread().client, self.site)
         elif self._transport is None and self.is_remote:
@@ -92,14 +97,15 @@ class App:
 
     def for_thread(self) -> App:
         """The same daemon with a client of its own."""
-        other = App(*self._flags, self.site)
+        other = App(*self._flags, self.site, self.node)
         other._transport, other._target = self.transport, self._target
         return other
 
     def require_local(self, what: str, advice: str = "") -> None:
         """Raises Failure if the daemon is on another machine."""
         if self.is_remote:
-            local = "leave out --site" if self.site else "add `--context default`"
+            flag = "--node" if self.node else "--site" if self.site else ""
+            local = f"leave out {flag}" if flag else "add `--context default`"
             advice = advice or f"run it there, or {local} for this machine"
             raise Failure(
                 f"{what} works only on the daemon's machine, not via {self.host}; {advice}"

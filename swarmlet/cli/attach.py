@@ -67,6 +67,7 @@ class Duplex:
         self._ending = False
         self._leftover = leftover
         self._ends_unheard = ends_unheard
+        self.exit_code: int | None = None  # a node's shell sends it as stream 0
 
     def run(self) -> None:
         """Raises Detached."""
@@ -150,6 +151,9 @@ class Duplex:
             _write(sys.stdout.fileno(), data)
             return
         for stream, text in self._frames.feed(data):
+            if not stream:
+                self.exit_code = int(text)
+                continue
             _write((sys.stderr if stream == STDERR else sys.stdout).fileno(), text)
 
 

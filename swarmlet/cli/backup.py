@@ -14,6 +14,7 @@ from swarmlet.cli.common import confirm, prompt, read_password
 from swarmlet.cli.declare import File, argument, command, option, pass_app
 from swarmlet.cli.swarm import ADVERTISE, LISTEN
 lazy from swarmlet.client.sync import Refused
+lazy from swarmlet.client.waiting import across_restart
 lazy from swarmlet.model.restores import MODE_REQUIRED, REHEARSE, TAKE_OVER
 
 TYPE_CHECKING = False
@@ -176,7 +177,12 @@ def recover(app: App, yes: bool, force: bool) -> None:
         emit(line)
     if not yes:
         confirm("Make this the only manager?")
-    app.client.post("/swarmlet/recovery", force=force or None)
+    epoch = partial(app.client.get, "/swarmlet/epoch")
+    before, post = epoch(), partial(app.client.post, "/swarmlet/recovery", force=force or None)
+    if app.site or app.node:
+        across_restart(post, lambda: epoch()["Epoch"] not in (0, before["Epoch"]))
+    else:
+        post()
     emit("This is now the only manager. See `swarmlet node ls`; promote others when they are back.")
 
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
+from typing import Any
 
-from swarmlet.cli.app import emit
-from swarmlet.cli.declare import command, option
+from swarmlet.cli.app import App, Misuse, emit
+from swarmlet.cli.declare import command, option, pass_app
 from swarmlet.cli.terminal import paint
 lazy from swarmlet.setup import doctor as examination
 lazy from swarmlet.setup import install
@@ -27,7 +29,9 @@ NAME_WIDTH = 28
 @option(
     "--data-path-port", type=int, metavar="PORT", help="UDP port for traffic between containers."
 )
+@pass_app
 def doctor(
+    app: App,
     *,
     as_json: bool,
     problems: bool,
@@ -40,9 +44,32 @@ def doctor(
 
     Run it as root: only then can the kernel's features be tried. The exit code is 1 if something
     is missing. Directories and ports that are not given are those of the installed daemon.
+    With --node, --site or a remote context, that daemon checks its machine.
 
     swarmlet doctor --problems
+    swarmlet --node h2 doctor
     """
+    if not app.is_remote:
+        found = _examine(state_dir, run_dir, port, data_path_port)
+    elif (state_dir, run_dir, port, data_path_port) == (None,) * 4:
+        found = app.client.get("/swarmlet/nodes/self/doctor")
+    else:
+        raise Misuse("directories and ports can be given only for this machine")
+    shown = [one for one in found["findings"] if not problems or one["fix"]]
+    if as_json:
+        emit(json.dumps({**found, "findings": shown}, indent=2))
+    else:
+        for group, members in groupby(shown, key=itemgetter("group")):
+            emit(paint(group))
+            for one in members:
+                show(one["status"], one["name"], one["detail"], one["why"], one["fix"])
+        emit(found["summary"])
+    return int(found["exit_code"])
+
+
+def _examine(
+    state_dir: str | None, run_dir: str | None, port: int | None, data_path_port: int | None
+) -> dict[str, Any]:
     settings = install.configured_settings()
     places, (own_port, own_data_port) = install.places_in(settings), install.ports_in(settings)
     findings = examination.examine(
@@ -51,18 +78,11 @@ def doctor(
         own_port if port is None else port,
         own_data_port if data_path_port is None else data_path_port,
     )
-    code: int = examination.exit_code(findings)
-    shown = [finding for finding in findings if not problems or finding.fix]
-    if as_json:
-        summary = {"summary": examination.summary(findings), "exit_code": code}
-        emit(json.dumps({**summary, "findings": [one.as_json() for one in shown]}, indent=2))
-    else:
-        for group, members in groupby(shown, key=lambda finding: finding.group):
-            emit(paint(group))
-            for finding in members:
-                show(finding.status.value, finding.name, finding.detail, finding.why, finding.fix)
-        emit(examination.summary(findings))
-    return code
+    return {
+        "summary": examination.summary(findings),
+        "exit_code": examination.exit_code(findings),
+        "findings": [one.as_json() for one in findings],
+    }
 
 
 def show(status: str, name: str, detail: str, why: str, fix: str) -> None:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from swarmlet.cli.declare import Argument, Command, Option
 
 #: The flags before a command, each with the place of its value among the arguments of App.
-TARGET_FLAGS = {"-H": 0, "--host": 0, "-c": 1, "--context": 1, "--site": 2}
+TARGET_FLAGS = {"-H": 0, "--host": 0, "-c": 1, "--context": 1, "--site": 2, "--node": 3}
 
 
 def main() -> None:
@@ -81,12 +81,14 @@ def _read_help(words: list[str]) -> str | None:
 
 
 def _read_target(words: list[str]) -> tuple[list[str], list[str]]:
-    """Return the values of --host, --context and --site, and the other words."""
-    values = ["", "", ""]
+    """Return the values of --host, --context, --site and --node, and the other words."""
+    values = ["", "", "", ""]
     while words:
         flag, equals, value = words[0].partition("=")  # as Docker 28.5 calls us by ssh
         taken = 1 if equals else 2
-        if flag not in TARGET_FLAGS or len(words) <= taken or (flag == "--site" and not words[1]):
+        if flag not in TARGET_FLAGS or len(words) <= taken:
+            break
+        if flag in ("--site", "--node") and not words[1]:
             break
         if equals and not (value and flag.startswith("--")):
             break

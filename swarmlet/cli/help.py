@@ -35,6 +35,7 @@ ROOT_OPTIONS = (
     ),
     Option("-c", "--context", metavar="NAME", help="The daemon of this context."),
     Option("--site", metavar="NAME", help="This site of the fleet whose hub that daemon is."),
+    Option("--node", metavar="NAME", help="This node of that swarm, as if typed there."),
     Option("--sites", metavar="SELECTOR", help="Each of these sites: all, names, or labels."),
     Option("-y", "--yes", is_flag=True, help="With --sites: change them without asking."),
     Option("-v", "--version", is_flag=True, help="Show the version."),

@@ -284,26 +284,43 @@ def click_group(name: str) -> Group:
 @click.option("-H", "--host", default="")
 @click.option("-c", "--context", default="")
 @click.option("--site")
+@click.option("--node")
 @click.option("--sites")
 @click.option("-y", "--yes", is_flag=True)
 @click.version_option(VERSION, "-v", "--version", message="swarmlet %(version)s")
 @click.pass_context
 def cli(
-    ctx: click.Context, host: str, context: str, site: str | None, sites: str | None, yes: bool
+    ctx: click.Context,
+    host: str,
+    context: str,
+    site: str | None,
+    node: str | None,
+    sites: str | None,
+    yes: bool,
 ) -> None:
     if yes:
         ctx.fail("--yes goes with --sites")
     if site == "":  # as from a variable that is not set: the command must not reach the hub itself
         ctx.fail("--site needs the name of a site")
-    ctx.obj = ctx.obj or App(host, context, site or "")
+    if node == "":
+        ctx.fail("--node needs the name of a node")
+    ctx.obj = ctx.obj or App(host, context, site or "", node or "")
     ctx.call_on_close(ctx.obj.close)
 
 
 def _run_at_sites(
-    words: list[str], host: str, context: str, site: str | None, sites: str, yes: bool
+    words: list[str],
+    host: str,
+    context: str,
+    site: str | None,
+    node: str | None,
+    sites: str,
+    yes: bool,
 ) -> int:
-    if site is not None:
-        raise click.UsageError("--site and --sites exclude each other")
+    if site is not None or node is not None:
+        raise click.UsageError(
+            f"--{'node' if site is None else 'site'} and --sites exclude each other"
+        )
 
     def run_at(app: App) -> int:
         return guard(lambda: _run(cli, list(words), "swarmlet", app))
@@ -325,6 +342,8 @@ def run(arguments: list[str] | None = None) -> int:
 def _words(exc: click.UsageError) -> str:
     if not isinstance(exc, click.NoSuchOption):
         return exc.format_message()
+    if exc.option_name in ("--node", "--site", "--sites"):
+        return f"{exc.option_name} goes before the command"
     # Click's own words differ from release to release.
     near = " or ".join(f"'{name}'" for name in exc.possibilities or ())
     return f"No such option '{exc.option_name}'." + (f" Did you mean {near}?" if near else "")

@@ -47,7 +47,7 @@ ENDLESS = frozenset({"container_info:events", "members:monitor"})
 FOR_ONE_SITE = frozenset(
     """
     backup:backup bundle:bundle compose:compose cp:cp cp:export image:save login:login node_add:add
-    stack_source:source system:dial_stdio volume:backup
+    node_host:report node_host:shell stack_source:source system:dial_stdio volume:backup
     """.split()  # noqa: SIM905 (a list would take a line for each)
 )
 FILE_OPTIONS = "output", "outputs", "iidfile", "metadata_file", "cidfile"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+lazy import re
 lazy import shutil
 lazy import textwrap
 
@@ -46,6 +47,7 @@ def status(app: App, format_: str, all_: bool, watch: bool) -> int:
         if app.site and not format_:
             for one in document["Conditions"]:
                 one["Command"] = _through_hub(one["Command"], app.site)
+                one["Cause"] = _through_hub(one["Cause"], app.site)
         lines = [] if format_ else list(describe(document, time.time(), all_=all_))
         redraws = watch and not format_ and can_redraw()
         # A log gets no new entry only because an age in a text has grown.
@@ -78,10 +80,12 @@ def _ask(app: App) -> dict[str, Any]:
             "Kind": "no-daemon",
             "Subject": "",
             "Severity": "critical",
-            "Summary": f"{f'site {app.site}' if app.site else 'the daemon'} cannot be reached",
+            "Summary": f"{app.host if app.site or app.node else 'the daemon'} cannot be reached",
             "Cause": str(exc),
             "Command": "swarmlet fleet ls  # on the hub"
             if app.site
+            else "swarmlet node ls"
+            if app.node
             else "systemctl status swarmlet",
         }
         return {
@@ -94,11 +98,9 @@ def _ask(app: App) -> dict[str, Any]:
     return document
 
 
-def _through_hub(command: str, site: str) -> str:
-    """A command with a comment says itself where it is to run."""
-    if command.startswith("swarmlet ") and " # " not in command:
-        return command.replace("swarmlet", f"swarmlet --site {site}", 1)
-    return command
+def _through_hub(text: str, site: str) -> str:
+    """Send the commands in *text* to the site. One with a comment says where it is to run."""
+    return re.sub(r"(^|`)swarmlet (?![^`]* # |fleet ls)", rf"\1swarmlet --site {site} ", text)
 
 
 def describe(document: Mapping[str, Any], now: float, *, all_: bool = False) -> Iterator[str]:

@@ -6,6 +6,7 @@ import json
 import sys
 import time
 from contextlib import suppress
+from functools import partial
 
 from swarmlet.cli.app import App, Failure, Misuse, complain, emit
 from swarmlet.cli.common import (
@@ -36,6 +37,7 @@ from swarmlet.docker.units import human_age
 from swarmlet.sitefile import table
 from swarmlet.util.numerals import parse_duration
 lazy from swarmlet.cli.watch import watch_rotation
+lazy from swarmlet.client.waiting import across_restart
 lazy from swarmlet.stack.convergence import rotation_lines
 
 TYPE_CHECKING = False
@@ -273,6 +275,8 @@ def leave(app: App, force: bool) -> None:
 
     swarmlet leave
     """
+    if app.node:  # nobody could be told whether it has worked
+        raise Misuse(f"type this on the node, or run `swarmlet node rm --force {app.node}`")
     if force or not _is_manager(app):
         _tell_grace_periods(app)
     with Meter("Leaving") as meter:
@@ -307,6 +311,12 @@ def _tell_grace_periods(app: App) -> None:
     help="Change the keys with which managers encrypt their logs.",
 )
 @_autolock
+@option(
+    "--node-shell",
+    bare="true",
+    type=Choice("true", "false"),
+    help="Let admins use `node shell` (default: true). A hub cannot switch it on again.",
+)
 @refused_option("--external-ca", reason="the cluster has a CA of its own")
 @pass_app
 def update(app: App, **options: Any) -> None:
@@ -317,6 +327,8 @@ def update(app: App, **options: Any) -> None:
     swarmlet update --task-history-limit 3
     """
     changes = _spec(options)
+    if options["node_shell"] is not None:
+        changes.setdefault("Swarmlet", {})["NodeShell"] = options["node_shell"] == "true"
     gossip = any(options[name] for name in ("gossip_preset", "gossip_set"))
     gossip = gossip or options["gossip_key_life"] is not None
     rotations = {
@@ -428,7 +440,11 @@ def unlock(app: App) -> None:
     swarmlet unlock
     """
     key = prompt("Unlock key", hidden=True) if sys.stdin.isatty() else read_line()
-    app.client.post("/swarm/unlock", {"UnlockKey": key})
+    post = partial(app.client.post, "/swarm/unlock", {"UnlockKey": key})
+    if app.node:
+        across_restart(post, lambda: app.client.head("/_ping")["swarm"].startswith("active"))
+    else:
+        post()
     emit("This manager is unlocked.")
 
 

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 
-from swarmlet.client.sync import ClientError
+from swarmlet.client.sync import ClientError, Unreachable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from swarmlet.client.sync import Client
 
 #: Seconds between two looks at least, however busy the swarm is.
 PAUSE_SECONDS = 0.05
+#: For a node to start again, and for its site to dial the hub.
+RESTART_SECONDS = 120.0
 
 
 def looks(
@@ -41,6 +44,21 @@ def looks(
             except ClientError:  # the caller's own look says what is wrong
                 pass
         _sleep(due - time.monotonic())
+
+
+def across_restart(act: Callable[[], object], is_done: Callable[[], bool]) -> None:
+    """Do what restarts a node. A connection through that node ends unanswered, so ask again then.
+
+    Raises ClientError.
+    """
+    try:
+        act()
+    except Unreachable:
+        for _ in looks(None, seconds=RESTART_SECONDS, every=1.0):
+            with suppress(ClientError):
+                if is_done():
+                    return
+        raise
 
 
 def _sleep(seconds: float) -> None:

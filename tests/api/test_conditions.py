@@ -170,7 +170,7 @@ def test_a_reinstalled_host_does_not_share_the_id_of_its_former_self() -> None:
 def test_what_a_node_reports_of_its_host(host: HostView, kind: str, severity: Severity) -> None:
     world = managers()
     world.hosts[N2] = usable_host(host)
-    assert only(world, f"{kind}/n2", severity).command.endswith("# on n2")
+    assert only(world, f"{kind}/n2", severity).command.startswith("swarmlet --node n2 ")
 
 
 def test_a_resource_near_its_limit_does_not_flap() -> None:

@@ -10,6 +10,7 @@ import json
 import logging
 import os
 import random
+import re
 import socket
 from pathlib import Path
 from typing import Never
@@ -42,11 +43,14 @@ BODIES: list[object] = [
 QUERIES = ["version=1", "force=1", "status=1", "verbose=1", "rollback=previous", "limit=3",
            "stdout=1&stderr=1", "tail=1", "filters={}", 'filters={"name":["web"]}', "all=1",
            "signal=9", "t=1", "fromSrc=-&repo=x", "names=web", "until=1"]  # fmt: skip
+#: Even on a fake node these start programs of this machine, a root shell among them.
+RUNS_PROGRAMS = re.compile(r"/nodes/\{id\}/(logs|doctor|shell)$|/swarmlet(/nodes/.*)?/report$")
 VALUES = ["web", "self", "x", "..", "%2e%2e%2f", "%00", "a" * 300, "*", "busybox:latest@sha256:0"]
 
 
 def make_request(rng: random.Random) -> bytes:
-    route = rng.choice((*EARLY_ROUTES, *(route for load in LATE_ROUTES for route in load())))
+    routes = (*EARLY_ROUTES, *(route for load in LATE_ROUTES for route in load()))
+    route = rng.choice([one for one in routes if not RUNS_PROGRAMS.search(one.pattern)])
     method = route.method if rng.random() < 0.8 else rng.choice(["GET", "POST", "X", "HEAD"])
     path = route.pattern
     while "{" in path:

@@ -213,6 +213,7 @@ class Site(replicated.Site):
         """The first command in the status that does more than tell more."""
         commands = (one["Command"] for one in self.recorder.problems.get(self.console.name, ()))
         own = (one for one in commands if one.startswith("swarmlet ") and "#" not in one)
+        own = (one for one in own if " --node " not in one)
         return next((one for one in own if LOOKING.isdisjoint(one.split())), "")
 
     async def recover(self) -> None:

@@ -123,7 +123,7 @@ def test_an_odd_address_is_refused_and_not_repeated(host):
 @pytest.mark.parametrize(
     "line",
     [
-        *("doctor", "audit", "cri", "ingress serve", "function serve", "function ls"),
+        *("audit", "cri", "ingress serve", "function serve", "function ls"),
         "function invoke figlet",
         "node add root@127.0.0.1",
         "run -v ./data:/data busybox",

@@ -165,7 +165,7 @@ def test_all_sites_are_followed_at_once(hub, monkeypatch, command):
         ("--sites all --site s1 service ls", 2, "exclude each other"),
         ("--yes service rm web", 2, "goes with --sites"),
         ("--sites all service ls --wrong", 2, "No such option"),
-        ("--sites all doctor", 1, "works only on the daemon's machine"),
+        ("--sites all audit", 1, "works only on the daemon's machine"),
         ("--sites all -y backup save -o file", 2, "one site at a time"),
         ("--sites all -y create --cidfile file nginx", 2, "the same file"),
         ("--sites all -y secret create key pipe", 2, "only once"),

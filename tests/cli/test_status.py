@@ -4,6 +4,9 @@ import json
 import time
 from types import SimpleNamespace
 
+import pytest
+
+from swarmlet.cli.status import _through_hub
 from swarmlet.client.sync import Unreachable
 from tests.api.fake import H3
 from tests.cli.world import open_shell
@@ -54,3 +57,19 @@ def test_watching_at_a_terminal_draws_over_the_last_screen(tmp_path, monkeypatch
     assert not any("--- " in screen for screen in screens)
     assert "node h3 is down" in screens[-2]
     assert "node h3" not in screens[-1]
+
+
+@pytest.mark.parametrize(
+    ("text", "pasted"),
+    [
+        ("swarmlet --node h2 system df", "swarmlet --site a --node h2 system df"),
+        (
+            "if swarmlet is lost, run `swarmlet recover`",
+            "if swarmlet is lost, run `swarmlet --site a recover`",
+        ),
+        ("swarmlet fleet configure  # on the hub", "swarmlet fleet configure  # on the hub"),
+        ("see `swarmlet fleet ls`", "see `swarmlet fleet ls`"),
+    ],
+)
+def test_what_a_site_suggests_can_be_pasted_at_the_hub(text, pasted):
+    assert _through_hub(text, "a") == pasted

@@ -1,4 +1,4 @@
-"""`join --replace` on real daemons."""
+"""`join --replace` and `node add --replace` on real daemons."""
 
 from __future__ import annotations
 
@@ -6,8 +6,10 @@ import json
 
 import pytest
 
+from tests.e2e import test_rolling_upgrade as packaged
 from tests.e2e.cluster import Swarm
 from tests.lab import Lab, eventually
+from tests.seeds import IS_LONG
 
 pytestmark = [pytest.mark.level5, pytest.mark.costly]
 
@@ -66,3 +68,22 @@ async def test_a_blank_host_replaces_a_dead_manager_and_gets_its_copy() -> None:
         await eventually(s.voters, until=lambda count: count == 3)
         await h3.kill()
         await eventually(lambda: blank.run("swarmlet", "network", "create", "-d", "overlay", "n"))
+
+
+@packaged.pytestmark[-1]
+@pytest.mark.skipif(not IS_LONG, reason="takes minutes: --long")
+async def test_node_add_replaces_a_dead_witness_and_can_be_repeated() -> None:
+    async with packaged.site(3) as s:
+        _, h2, blank = s.hosts
+        await s.typed("node", "add", "--witness", "--label", "till=2", packaged.root_at(h2))
+        add = "node", "add", "--replace", "h2", packaged.root_at(blank)
+        assert "node h2 is up" in (await s.typed(*add, check=False)).stderr
+        assert not blank.outside("/opt/swarmlet").exists()
+        await h2.kill()
+        await eventually(s.nodes, until=lambda nodes: nodes["h2"]["Status"]["State"] == "down")
+        for _ in range(2):
+            assert (await s.typed(*add)).stdout == "h2 is a witness of this swarm\n"
+        nodes = await s.nodes()
+        assert sorted(nodes) == ["h1", "h2"]
+        assert nodes["h2"]["Status"]["Addr"] == blank.address
+        assert nodes["h2"]["Spec"]["Labels"] == {"till": "2"}

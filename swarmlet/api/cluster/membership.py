@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from swarmlet.agent.validation import check_defaults
 from swarmlet.api.backend import LocalState, LocalStatus
 from swarmlet.api.convert.swarm import read_init, read_join
-from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.call import Call, Route, outliving
 from swarmlet.api.http.rights import Right
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, json_response, with_warning
@@ -82,8 +82,8 @@ def _refuse_second(here: LocalStatus, verb: str) -> None:
 
 
 ROUTES = (
-    Route("POST", "/swarm/init", init_swarm, Right.HOST),
+    Route("POST", "/swarm/init", outliving(init_swarm), Right.HOST),
     Route("POST", "/swarm/join", join_swarm, Right.HOST),
-    Route("POST", "/swarm/leave", leave_swarm, Right.HOST),
-    Route("POST", "/swarm/unlock", unlock_swarm, Right.HOST),
+    Route("POST", "/swarm/leave", outliving(leave_swarm), Right.HOST),
+    Route("POST", "/swarm/unlock", outliving(unlock_swarm), Right.HOST),
 )

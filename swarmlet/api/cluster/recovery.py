@@ -16,7 +16,7 @@ from typing import Any
 import trio
 
 from swarmlet.api.backend import RestoreRequest
-from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.call import Call, Route, outliving
 from swarmlet.api.http.rights import VIEWER, Right
 from swarmlet.api.raftstate import RaftState
 from swarmlet.fields.reader import Fields
@@ -105,7 +105,7 @@ ROUTES = (
     Route("GET", "/swarmlet/raft", inspect_raft, Right.NODE, VIEWER),
     Route("GET", "/swarmlet/raft/key", hand_out_key, Right.NODE),
     Route("GET", "/swarmlet/recovery", survey, Right.HOST),
-    Route("POST", "/swarmlet/recovery", recover, Right.HOST),
+    Route("POST", "/swarmlet/recovery", outliving(recover), Right.HOST),
 )
 
 

@@ -88,7 +88,7 @@ def _conditions_of(site: Mapping[str, Any]) -> Iterator[Condition]:
     if verdict == "silent":
         seen = site["LastSeen"] and f"it was last seen at {site['LastSeen'][:19]}Z"
         cause = seen or "it has not connected since the hub's leader started"
-        summary, command = f"site {name} is silent", f"swarmlet fleet status  # on {name}"
+        summary, command = f"site {name} is silent", f"swarmlet fleet inspect {name}"
         yield Condition("site-silent", name, Severity.WARNING, summary, cause, command)
         return
     command = f"swarmlet --site {name} status"

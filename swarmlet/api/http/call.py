@@ -31,6 +31,10 @@ ENDED = (trio.BrokenResourceError, trio.ClosedResourceError)
 ENDS = (*ENDED, trio.Cancelled)
 
 
+async def _no_router(request: Request) -> Answer:
+    raise AssertionError("this call has not come through a router")
+
+
 @dataclass(frozen=True, slots=True)
 class Call:
     """What a handler gets: the request, the values of its path, and who it may ask."""
@@ -42,6 +46,8 @@ class Call:
     masked: bool = False
     projects: Projects = field(default_factory=Projects)
     known: View | None = None  # without a leader: what this manager knew
+    #: Answers another request, with all the checks of this one.
+    respond: Callable[[Request], Awaitable[Answer]] = _no_router
 
     def start_soon(self, act: Callable[..., Awaitable[None]], *arguments: object) -> None:
         """Have *act* go on in the background, whatever becomes of the call."""
@@ -92,6 +98,31 @@ class Call:
 
 
 Handler: TypeAlias = Callable[[Call], Awaitable[Answer]]
+
+
+def outliving(handler: Handler) -> Handler:
+    """For a *handler* that ends the node's life, which it would else be cancelled with.
+
+    Connections of `--node` and `--site` belong to that life. Their clients get no answer.
+    """
+
+    async def handle(call: Call) -> Answer:
+        outcome, done = list[Answer | Exception](), trio.Event()
+
+        async def run() -> None:
+            try:
+                outcome.append(await handler(call))
+            except Exception as exc:
+                outcome.append(exc)
+            done.set()
+
+        call.node.start_soon(run)
+        await done.wait()
+        if isinstance(outcome[0], Exception):
+            raise outcome[0]
+        return outcome[0]
+
+    return handle
 
 
 class OnAnyManager:

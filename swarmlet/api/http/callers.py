@@ -23,7 +23,7 @@ def with_caller(request: Request, node_name: str) -> Request:
         return replace(request, caller=_read_untrusted(header)) if header else request
     if caller is None and request.address:
         caller = Caller(request.address, UserRole.ADMIN, Via.TCP)
-    if caller is not None and caller.via in (Via.SOCKET, Via.TCP):
+    if caller is not None and caller.via in (Via.SOCKET, Via.TCP) and not caller.detail:
         return replace(request, caller=replace(caller, detail=node_name))
     return request
 

@@ -163,7 +163,9 @@ class Router:
         request = with_caller(request, self._node.status.name)
         if refusal := authorize(request, route.access, params):
             raise ApiError(refusal.status, refusal.message)
-        call = Call(request, self._node, params, self._execs, projects=self._projects)
+        call = Call(
+            request, self._node, params, self._execs, projects=self._projects, respond=self.respond
+        )
         return await answer_as(call, route.right, route.handler)
 
     def find(self, method: str, path: str) -> tuple[Route, dict[str, str]]:

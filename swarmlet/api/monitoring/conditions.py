@@ -5,6 +5,7 @@ docs/monitoring.md lists the kinds of conditions. They are public: alert rules n
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from typing import Any
 
@@ -125,14 +126,16 @@ def _leader(site: Site) -> Iterator[Condition]:
 
 
 def _down(name: str, cause: str) -> Condition:
-    command = f"systemctl status swarmlet  # on {name}"
-    return Condition("node-down", name, WARNING, f"node {name} is down", cause, command)
+    return Condition("node-down", name, WARNING, f"node {name} is down", cause, "swarmlet members")
 
 
 def _why_down(view: View, node: Node, name: str) -> str:
     since = duration(view.now - node.state_since)
     demote = "demote it and " if node.spec.role is Role.MANAGER else ""
-    return f"it was lost {since} ago; if that is for good, {demote}run `swarmlet node rm {name}`"
+    return (
+        f"it was lost {since} ago; check its power and `systemctl status swarmlet` there. If it is "
+        f"lost for good, replace it, or {demote}run `swarmlet node rm {name}`"
+    )
 
 
 def _members(site: Site) -> Iterator[Condition]:
@@ -170,9 +173,8 @@ def _node(site: Site, view: View, node: Node, name: str) -> Iterator[Condition]:
     def condition(
         kind: str, what: str, cause: str, command: str, severity: Severity = WARNING
     ) -> Condition:
-        return Condition(
-            kind, name, severity, f"node {name} {what}", cause, f"{command}  # on {name}"
-        )
+        command = command.replace("swarmlet", f"swarmlet --node {shlex.quote(name)}", 1)
+        return Condition(kind, name, severity, f"node {name} {what}", cause, command)
 
     for part, _, cause in node_faults(node, view):
         kind, what, command = _NODE_FAULTS[part]
@@ -379,7 +381,7 @@ def _floating_ips(site: Site) -> Iterator[Condition]:
         if one.has_conflict and one.holders:
             summary = f"another machine answers at the floating IP {one.address}"
             cause = f"give it another address; the log of {one.holders[0][1]} has its MAC address"
-            command = f"journalctl -u swarmlet -g 'floating IP'  # on {one.holders[0][1]}"
+            command = f"swarmlet node logs {shlex.quote(one.holders[0][1])}"
             yield Condition("floating-ip-conflict", one.address, CRITICAL, summary, cause, command)
         if not one.holders:
             summary = f"no node holds the floating IP {one.address}"
