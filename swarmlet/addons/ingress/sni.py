@@ -121,7 +121,7 @@ class Handshakes:
         host, now = (name or "").lower(), time.time()
         found = self._certificates.find(host, now) if host else None
         if found is None and (not host or _address_in(host)):  # some clients name an address
-            with suppress(OSError, AttributeError):
+            with suppress(OSError):
                 host = _address_in(connection.socket.getsockname()[0])  # type: ignore[attr-defined]
             found = self._certificates.find_unnamed(host, now, has_default=self.has_default)
         if found:
