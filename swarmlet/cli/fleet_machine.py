@@ -106,6 +106,8 @@ def provision(
         for_each(revoke, lambda id_: _delete(app, FILES, id_))
     else:
         made = app.client.post(FILES, {"TTL": ttl, "Approval": approval or None})
+        for warning in made["Warnings"]:
+            complain(f"swarmlet: {warning}")
         text = as_cloud_config(made["Text"]) if cloud_init else made["Text"]
         if output in (None, "-"):
             emit(text.rstrip())

@@ -29,8 +29,11 @@ async def enroll_if_asked(settings: Settings, is_in_swarm: Callable[[], bool]) -
             return "machine", str(settings.socket_path), str(folder), FILE, *on_boot
         return ()
 
+    async def stop() -> None:
+        await stop_helper(run_dir, NAME)
+        (run_dir / "swarmlet.issue").unlink(missing_ok=True)  # its code on the console
+
     wait = partial(trio.sleep, LOOK_SECONDS)
     while not (arguments() or (run_dir / "helpers" / NAME).exists()):
         await wait()
-    program = Program(NAME, "swarmlet.addons.fleet")
-    await supervise(run_dir, program, arguments, wait, partial(stop_helper, run_dir, NAME))
+    await supervise(run_dir, Program(NAME, "swarmlet.addons.fleet"), arguments, wait, stop)

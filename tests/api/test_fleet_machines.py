@@ -261,6 +261,10 @@ async def test_a_replacement_is_checked_by_its_site(hub):
     box, second = await Box(hub, token).dial(), await Box(hub, token).dial()
     with pytest.raises(Refused, match="site shop: till1 is up"):
         await box.approve(Into="shop", Replace="till1")
+    for node, said in ("till1", "till1 is up"), ("till2", "only it has x"):
+        made = await hub.ask("POST", FILES, {"Approval": {"Into": "shop", "Replace": node}})
+        assert said in made["Warnings"][0]
+        await hub.ask("DELETE", f"{FILES}/{made['ID']}")
     assert (await box.approve(Into="shop", Replace="abc"))["Warnings"] == ["only it has x"]
     with pytest.raises(Refused, match="another machine is approved as replacement for till2"):
         await second.approve(Into="shop", Replace="abc")

@@ -39,6 +39,8 @@ logger = logging.getLogger(__name__)
 DIAL_PAUSES, WAIT_PAUSES, FAILURE_PAUSES = (1.0, 30.0), (0.5, 5.0), (5.0, 300.0)
 #: Between two messages while an order is under way and nothing changes.
 REPORT_SECONDS = 5.0
+#: Of a package, for each change between threads.
+PIECE_BYTES = 256 << 10
 #: agetty(8) shows this above the login prompt. It is a link into the run directory.
 ISSUE = Path("/etc/issue.d/swarmlet.issue")
 
@@ -158,6 +160,9 @@ class BlankMachine:
                 await trio.to_thread.run_sync(self._work.carry_out, *arguments)
             except (*FAILURES, *FAULTS, greeting.Unreached, greeting.Rejected) as exc:
                 error = str(exc) or "the connection to the hub broke"
+            except Exception as exc:  # nobody is there to read the log
+                logger.exception("order failed")
+                error = f"swarmlet has a fault: {exc!r}"
         if error and not self._pause.cancel_called:
             self._note(Error=error)
             pause = self._failures.take()
@@ -180,9 +185,15 @@ class BlankMachine:
             return (await self._greet("package", Digest=digest, Offset=offset))[0]
 
         async def receive() -> bytes:
-            with trio.move_on_after(SILENCE_SECONDS):
-                return bytes(await stream.receive_some())
-            return b""
+            """However the connection ends, the daemon sees whether the package is whole."""
+            piece = bytearray()
+            with suppress(*FAULTS, trio.TooSlowError):
+                while len(piece) < PIECE_BYTES:
+                    with trio.fail_after(SILENCE_SECONDS):
+                        if not (more := await stream.receive_some()):
+                            break
+                    piece += more
+            return bytes(piece)
 
         stream = trio.from_thread.run(begin)
         try:

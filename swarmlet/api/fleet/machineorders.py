@@ -100,6 +100,15 @@ async def check(
     return replace(approval, replaces=enrollment.plain(old.text("Name"))), warnings
 
 
+async def foresee(call: Call, approval: Approval) -> list[str]:
+    """Warnings for an approval beforehand. Much may change until its machine arrives."""
+    try:
+        texts = (await _replacement(call, approval)).texts("Warnings") if approval.replaces else ()
+    except ApiError as exc:
+        return [f"the machine could not replace {approval.replaces} now: {exc}"]
+    return [enrollment.plain(text) for text in texts]
+
+
 def _packages(view: View) -> list[tuple[dict[str, Any], str]]:
     """Those that `fleet upgrade` has given to the hub, each with the image that holds it."""
     return [

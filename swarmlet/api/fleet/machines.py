@@ -1,6 +1,6 @@
 """On the hub: enrollment files, and the blank machines that wait with them.
 
-POST /swarmlet/fleet/enrollment-files      {"TTL", "Approval"} -> {"ID", "Text", "ExpiresAt"}
+POST /swarmlet/fleet/enrollment-files      {"TTL", "Approval"} -> {"ID", "Text", "Warnings"}
 GET, DELETE .../enrollment-files[/{id}]    those that are valid; revoke one
 GET /swarmlet/fleet/machines[/{id}]        {id} may be a code or the beginning of an ID
 POST .../machines/{id}/approve             {"Into", "NewSite" or "Restore", "Role", "Replace",
@@ -57,9 +57,10 @@ async def create_file(call: Call) -> Answer:
     end = int(call.view.now + ttl) if ttl else 0
     token = Token(hub.addresses, fingerprint(hub.certificate), end, secrets.token_bytes(16))
     file = EnrollmentFile(id=token.id, expires_at=end, approval=approval)
+    warnings = await machineorders.foresee(call, approval) if approval else []
     await call.control.change(lambda view, draft: approvals.add_file(view, draft, file))
     text = enrollment.write_file(token, is_for_one=approval is not None)
-    return json_response(_write_file(file) | {"Text": text}, 201)
+    return json_response(_write_file(file) | {"Text": text, "Warnings": warnings}, 201)
 
 
 def _write_file(file: EnrollmentFile) -> dict[str, Any]:
