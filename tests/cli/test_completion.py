@@ -29,7 +29,7 @@ def proposed(shell: Shell, line: str) -> list[str]:
 
 def test_commands_options_and_their_values(shell: Shell) -> None:
     assert proposed(shell, "se") == ["service", "secret", "search"]
-    assert proposed(shell, "service r") == ["rollback", "rm"]
+    assert proposed(shell, "service r") == ["rebalance", "rollback", "rm"]
     assert proposed(shell, "run --pull ''") == ["always", "missing", "never"]
     assert proposed(shell, "ps --fo") == ["--format"]
     assert proposed(shell, "image load ''") == [":files"]

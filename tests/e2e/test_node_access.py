@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from tests.e2e.cluster import Swarm
+from tests.e2e.cluster import CLEAR_TEXT, Swarm, swarm
 from tests.e2e.test_fleet import start, wait_for
 from tests.e2e.test_remote import Desk
 from tests.lab import Lab, eventually
@@ -111,3 +111,17 @@ async def test_a_site_is_examined_and_recovered_from_its_hub() -> None:
 
         await eventually(shells, until=lambda found: found == ["fleet h5"] * 5)
         assert "now the only manager" in await hub(f"{AT} recover --yes --force", within=180)
+
+
+async def test_a_locked_manager_is_unlocked_from_another() -> None:
+    async with swarm(managers=2, workers=0, image=False, init=(*CLEAR_TEXT, "--autolock")) as s:
+        h1, h2 = s.hosts
+        key = (await h1.run("swarmlet", "unlock-key", "-q")).stdout
+        await h2.stop_daemon()
+        await start(h2)
+        state = partial(
+            h1.run, "swarmlet", "--node", "h2", "info", "-f", "{{.Swarm.LocalNodeState}}"
+        )
+        await eventually(state, until=lambda said: said.stdout == "locked\n")
+        assert "is unlocked" in (await h1.run("swarmlet", "--node=h2", "unlock", stdin=key)).stdout
+        assert (await state()).stdout == "active\n"
