@@ -213,7 +213,7 @@ class Adder:
                 return self._complete(node)
         if self._replaced:  # refused before anything is installed
             old = self._app.client.get(f"/swarmlet/nodes/{self._replaced}/replacement")
-            self._role = old["Role"]
+            self._role, self._labels = old["Role"], old["Labels"] | self._labels
             for warning in old["Warnings"]:
                 complain(f"swarmlet: {warning}")
         architecture = architecture_of(facts)

@@ -42,6 +42,12 @@ def successor_of(old: Node, new: Node) -> Node:
             f"node {name_of(old)} is a manager, so its replacement needs a manager token: "
             "`swarmlet token manager` shows it"
         )
+    # Labels decide which services, and so which secrets, a node gets.
+    if new.spec.role is not Role.MANAGER and not old.spec.labels.keys() <= new.spec.labels.keys():
+        raise BadRequest(
+            f"node {name_of(old)} has labels that this token does not give, so its replacement "
+            "needs a manager token, and still becomes a worker: `swarmlet token manager` shows it"
+        )
     if new.facts.schema < levels.RELEASE_1_1:  # an older release could not read its node.json
         raise BadRequest("this host can still be rolled back to a release without --replace")
     labels = {**old.spec.labels, **new.spec.labels}

@@ -25,12 +25,14 @@ from tests.manager.world import World
 class Site:
     """n1 is down, and was a *role* with a label."""
 
-    def __init__(self, role=Role.WORKER, *rows, witness=False, level=SCHEMA):
+    def __init__(
+        self, role=Role.WORKER, *rows, witness=False, level=SCHEMA, labels=(("till", "2"),)
+    ):
         world, self.root = World(2), CertificateAuthority.create("c" * 26, now=NOW)
         world.now = NOW
         keys = {"ca_certificate": self.root.certificate, "ca_key": self.root.key.pem}
         world.write(replace(world.state.cluster, token_key=b"k" * 32, level=level, **keys), *rows)
-        spec = NodeSpec(role=role, labels={"till": "2"}, availability=Availability.DRAIN)
+        spec = NodeSpec(role=role, labels=dict(labels), availability=Availability.DRAIN)
         world.edit_node("n1", spec=spec, role=role, witness=witness)
         world.lose("n1")
         leadership = lead(world)
@@ -48,7 +50,6 @@ class Site:
 @pytest.mark.parametrize(
     ("role", "token", "witness"),
     [
-        (Role.WORKER, "worker", False),
         (Role.WORKER, "manager", False),
         (Role.MANAGER, "manager", False),
         (Role.MANAGER, "manager", True),
@@ -66,6 +67,10 @@ async def test_one_change_gives_it_the_name_role_and_labels(role, token, witness
     assert (new.spec.role, new.spec.labels, new.witness) == (role, {"till": "2"}, witness)
     assert (new.spec.availability is Availability.DRAIN) == witness
     assert after.cluster.version > before.cluster.version  # the old node knows the gossip keys
+
+
+async def test_a_workers_token_replaces_a_worker_without_labels():
+    assert (await Site(labels=()).join("worker")).name == "n1"
 
 
 async def test_it_can_be_repeated_after_a_lost_answer_and_after_a_power_cut():
@@ -91,6 +96,7 @@ ONLY_COPY = ReplicatedVolume(id="v", name="rows", nodes=("n1",), in_sync=("n1",)
         (Site, "n2", "node n2 is up"),
         (Site, "n9", "n9"),
         (lambda: Site(Role.MANAGER), "n1", "needs a manager token"),
+        (Site, "n1", "has labels that this token does not give"),
         (lambda: Site(Role.WORKER, ONLY_COPY), "n1", "only up-to-date copy of volume rows"),
         (lambda: Site(level=SCHEMA - 1), "n1", "once every manager knows"),
     ],
