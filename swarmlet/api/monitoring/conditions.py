@@ -255,8 +255,8 @@ def _reboots(view: View) -> Iterator[Condition]:
             yield Condition("reboot", "", NOTE, summary, cause, command)
     asking = (id_ for id_, host in view.hosts.items() if host.needs_reboot and view.is_up(id_))
     if names := sorted(node_name(view.state.nodes[id_], id_) for id_ in asking):
-        summary = f"an update of the operating system needs a reboot of {', '.join(names)}"
-        cause = "/run/reboot-required exists there"
+        summary = f"an update needs a reboot of {', '.join(names)}"
+        cause = "the operating system has made /run/reboot-required"
         yield Condition("reboot-required", "", NOTE, summary, cause, f"{command} --required")
 
 
