@@ -38,7 +38,7 @@ from tests.lab.waiting import eventually
 HEAD_END = b"\r\n\r\n"
 CHUNKED = b"Transfer-Encoding: chunked"
 #: As `htpasswd -nbB -C 4 ann one` writes it.
-ANN = b"ann:" + bcrypt.hashpw(b"one", bcrypt.gensalt(4)).replace(b"$2b$", b"$2y$")
+ANN = b"ann:" + bcrypt.hashpw(b"one", b"$2b$04$TaupBJWYb/IpnN.TOHvWu.").replace(b"$2b$", b"$2y$")
 
 
 @pytest.fixture(autouse=True)
