@@ -90,9 +90,9 @@ class Lab:
                 await self.close()
             assert error is not None or not faults, "\n".join(faults)
 
-    async def add_host(self) -> Host:
-        """One more machine, booted."""
-        host = self._furnish()
+    async def add_host(self, site: Site | None = None) -> Host:
+        """One more machine, booted; behind the router of *site*, if that is given."""
+        host = self._furnish(site)
         await host.boot()
         return host
 
@@ -101,7 +101,7 @@ class Lab:
         folder = self.folder / f"h{number}"
         host = Host(self.number, number, folder, site or self.network, kept=self.kept)
         if site is not None:
-            host.address = site.address_of(1)
+            host.address = site.address_of(1 + sum(one.network is site for one in self.hosts))
         (folder / "etc").mkdir(parents=True)
         names = "".join(
             f"{address(self.number, n)} h{n}\n" for n in range(1, max(self._wanted, number) + 1)

@@ -58,9 +58,9 @@ class Packages:
         return str(target)
 
 
-async def boot(host: Host) -> systemd.Systemd:
-    """Start systemd in *host*, with the lab's settings for a daemon that is installed there."""
-    for number, place in enumerate(WRITTEN):
+async def cover(host: Host, *places: str) -> None:
+    """Give *host* overlays of *places*, of which /etc is one. Their changes outlive a reboot."""
+    for number, place in enumerate(places):
         upper, work = (host.folder / f"{name}{number}" for name in ("upper", "work"))
         for folder in (upper, work):
             folder.mkdir(exist_ok=True)
@@ -69,6 +69,11 @@ async def boot(host: Host) -> systemd.Systemd:
     for own in (host.folder / "etc").iterdir():  # the overlay hides the lab's mounts of these
         host.outside(f"/etc/{own.name}").unlink(missing_ok=True)
         own.copy_into(host.outside("/etc"))
+
+
+async def boot(host: Host) -> systemd.Systemd:
+    """Start systemd in *host*, with the lab's settings for a daemon that is installed there."""
+    await cover(host, *WRITTEN)
     settings = {
         "state-dir": str(host.state_dir),
         "cgroup-parent": f"{host.cgroup_parent}/containers",

@@ -124,7 +124,9 @@ class BlankMachine:
             rung, progress = self._changed.rung, self._progress
             doing = progress["Error"] or progress["Step"] or "approved"
             doing = doing if progress["Approval"] else "it waits for approval at the hub"
-            await self._show(f"This machine has the code {name}: {doing}.")
+            if approval is None and self._work.token:
+                doing = "it goes on with its order"
+            await self._show(f"This machine has the code {name}: {doing.rstrip('.')}.")
             state = None
             if not self._is_busy:
                 state = await trio.to_thread.run_sync(self._work.state, address)
