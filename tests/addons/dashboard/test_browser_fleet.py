@@ -25,6 +25,7 @@ from tests.addons.dashboard.browser import (
 from tests.addons.dashboard.test_browser import MARKUP, NEEDS_BROWSER
 from tests.e2e.cluster import Swarm, a_few_at_once
 from tests.e2e.test_fleet import start, wait_for
+from tests.e2e.test_fleet_machines import power_on
 from tests.lab import Host, Lab
 
 pytestmark = [pytest.mark.level5, pytest.mark.costly, NEEDS_BROWSER]
@@ -45,6 +46,7 @@ class Fleet:
     hub: Host
     north: Host
     ship: Host
+    lab: Lab
 
     def visit(self, name: str, path: str) -> Visitor:
         visitor = Visitor(self.browser, f"https://{self.hub.address}:9443")
@@ -82,7 +84,7 @@ async def hub_and_sites() -> AsyncIterator[Lab]:
 def shared() -> Iterator[Fleet]:
     with in_background(hub_and_sites()) as lab, chromium(lab) as browser:
         hub, north, _, ship = lab.hosts
-        yield Fleet(browser, hub, north, ship)
+        yield Fleet(browser, hub, north, ship, lab)
 
 
 @pytest.fixture
@@ -164,6 +166,30 @@ def test_a_site_is_managed_through_the_hub(fleet: Fleet) -> None:
     otto.sees("2/2")
     on(fleet.hub, "user", "update", "--role=viewer", "otto")
     expect(otto.button("Scale")).to_have_count(0)
+
+
+def test_a_machine_is_approved(fleet: Fleet) -> None:
+    anna = fleet.visit("anna", "")
+    anna.go("Machines")
+    anna.sees("No machine is waiting")
+    text = call(fleet.hub.run, "swarmlet", "fleet", "provision").stdout
+    box = call(fleet.lab.add_host)
+    call(power_on, box, "/etc/swarmlet/enroll.toml", text)
+    expect(anna.row("Waiting")).to_contain_text(box.address)
+    check_types({"Machine[]": get(fleet.hub, "/swarmlet/fleet/machines")})
+    anna.ask("Approve")
+    anna.fill(Site="ship", Name_of_the_node="till2", Labels="till=2")
+    anna.inspect("approval")
+    anna.confirm(closes=False)
+    anna.sees("only to view")
+    anna.fill(Site="south")
+    anna.confirm()
+    expect(anna.row("Done")).to_contain_text("Worker of south")
+    anna.inspect("machines")
+    assert get(fleet.hub, "/swarmlet/fleet/sites/south/api/nodes/till2")["Spec"]["Labels"] == {
+        "till": "2"
+    }
+    assert not anna.faults
 
 
 def test_a_user_who_is_limited_to_sites_sees_only_those(fleet: Fleet) -> None:

@@ -11,6 +11,7 @@ import { BackupPage, Backups } from "./pages/backups.tsx";
 import { Deploy } from "./pages/deploy.tsx";
 import { Fleet, RolloutPage } from "./pages/fleet.tsx";
 import { History } from "./pages/history.tsx";
+import { Machines } from "./pages/machines.tsx";
 import { NodePage, Nodes } from "./pages/nodes.tsx";
 import { Overview } from "./pages/overview.tsx";
 import { Routes } from "./pages/routes.tsx";
@@ -32,6 +33,7 @@ function App() {
           <Route path={link("")} component={seesOnlySites() ? Fleet : Overview} />
           <Route path={link("fleet")} component={Fleet} />
           <Route path={`${link("fleet")}/:name`} component={RolloutPage} />
+          <Route path={link("machines")} component={Machines} />
           <Route path={link("stacks")} component={Stacks} />
           <Route path={`${link("stacks")}/:name/:tab?`} component={StackPage} />
           <Route path={link("deploy")} component={Deploy} />

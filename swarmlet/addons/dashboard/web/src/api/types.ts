@@ -263,6 +263,23 @@ export interface SiteProgress {
   State: string;
 }
 
+export interface Machine {
+  ID: string;
+  Code: string;
+  State: "waiting" | "approved" | "failed" | "offline" | "done";
+  /** That of its approval, and the one that it seems to be at. */
+  Site: string;
+  Suggested: string;
+  Becomes: string;
+  Step: string;
+  Error: string;
+  Serial: string;
+  MACs: string[];
+  Architecture: string;
+  Disks: string[];
+  LAN: string;
+}
+
 export interface Site {
   Name: string;
   Labels: Labels;

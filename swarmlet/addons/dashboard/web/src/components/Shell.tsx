@@ -16,6 +16,7 @@ import {
   Menu,
   Moon,
   Network,
+  PackageOpen,
   Server,
   Signpost,
   Sun,
@@ -42,6 +43,7 @@ const GROUPS: [string, Item[]][] = [
     [
       ["Overview", link(""), Gauge],
       ["Fleet", link("fleet"), Network],
+      ["Machines", link("machines"), PackageOpen],
     ],
   ],
   [
@@ -182,7 +184,7 @@ function Navigation({ path, onChoose }: { path: string; onChoose: () => void }) 
   const status = useStatus().data;
   const hidden = [
     (SITE || !may("admin")) && link("users"),
-    (SITE || !status?.Overview?.IsHub) && link("fleet"),
+    ...(SITE || !status?.Overview?.IsHub ? [link("fleet"), link("machines")] : []),
   ];
   return (
     <nav aria-label="Main">

@@ -6,6 +6,7 @@ import { SITE } from "./site.ts";
 type Section =
   | ""
   | "fleet"
+  | "machines"
   | "stacks"
   | "deploy"
   | "services"
@@ -21,7 +22,7 @@ type Section =
   | "welcome";
 
 /** Sections that belong to the swarm that serves the page, also while it shows a site. */
-const OF_THE_HUB: Section[] = ["fleet", "users", "account", "welcome"];
+const OF_THE_HUB: Section[] = ["fleet", "machines", "users", "account", "welcome"];
 
 export const siteLink = (name: string) => `/ui/sites/${encodeURIComponent(name)}/`;
 

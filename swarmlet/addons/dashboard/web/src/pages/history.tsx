@@ -43,6 +43,8 @@ const KINDS: Record<string, string> = {
   cluster: "the settings of the",
   backup_schedule: "the schedule of",
   followed_stack: "the source of stack",
+  enrollment_file: "enrollment file",
+  fleet_machine: "the approval of machine",
   fleet_site: "site",
   fleet_token: "site token",
   invitation: "an invitation as",
