@@ -64,14 +64,14 @@ STATE_ENTRIES = (
     *("agent.db", "agent.db-wal", "agent.db-shm", "agent.db-journal", "agent.db.damaged"),
     *("images", "volumes", "containers", "local", "build", "machines", "modules", "port-holders"),
     *("superseded-by", "replicated", "packages", "gitops", "adopted.json", "adopted.json.lock"),
-    "rehearsal",
+    *("rehearsal", "enrollment"),
 )
 RUN_ENTRIES = (
     *("swarmlet.sock", "cri.sock", "zygote.sock", "zygote.lock", "zygote.log", "containers"),
     *("netns", "leeway", "sysctls", "sysctls.new", "mnt", "in-hand", "ends.json", "fatal-signal"),
     *("unready", "swarmlet.sock.resting", "reserved-ports", "reserved-ports.new", "log-tls"),
     *("registry-auth.json", "gateway-password", "helpers", "replicated", "trial", "users.sock"),
-    *("fleet", "dashboard", "ingress"),
+    *("fleet", "dashboard", "ingress", "swarmlet.issue"),
 )
 MNT_DETACH, UMOUNT_NOFOLLOW = 2, 8  # <sys/mount.h>
 
