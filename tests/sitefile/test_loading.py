@@ -144,7 +144,11 @@ def test_a_plan_shows_no_secret():
 @pytest.mark.parametrize(
     ("command", "sections", "others"),
     [
-        (swarm.update, "swarm volumes", "autolock rotate-gossip-key rotate-log-key external-ca"),
+        (
+            swarm.update,
+            "swarm volumes",
+            "autolock node-shell rotate-gossip-key rotate-log-key external-ca",
+        ),
         (ingress.enable, "ingress", ""),
         (dashboard.enable, "dashboard", ""),
         (alert.add, "alerts", "to-file"),
