@@ -120,13 +120,14 @@ def test_a_level_reads_only_its_own_files_and_loses_no_test_by_it(tmp_path: Path
         ("e2e/test_jobs.py", {"level5", "costly"}, 1),
         ("e2e/test_jobs.py", set(), 6),
         ("e2e/test_upgrade.py", {"level5"}, 6),
-        ("clients/test_clients.py", {"level5"}, 6),
+        ("clients/test_clients.py", {"level5"}, 2),
+        ("images/test_push.py", {"level5"}, 6),
     ],
 )
-def test_six_seeds_give_each_test_its_turns(file, marks, turns) -> None:
+def test_six_days_give_each_test_its_turns(file, marks, turns) -> None:
     path = Path("tests", file)
     items = [Mock(nodeid=str(path), path=path, get_closest_marker=marks.__contains__) for _ in "ab"]
-    left = [item for seed in range(6) for item in out_of_turn(items, seed)]
+    left = [item for day in range(6) for item in out_of_turn(items, day)]
     assert [6 - left.count(item) for item in items] == [turns, turns]
     assert all((ROOT / "tests" / "e2e" / name).exists() for name in EVERY_RUN)
 
