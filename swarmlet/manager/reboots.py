@@ -115,7 +115,8 @@ def next_step(
     step = _advance(reboot, view, {host.id: host for host in hosts}, is_due=is_due)
     if isinstance(step, Reboot):
         return replace(step, updated_at=view.now)
-    if view.now - max(reboot.updated_at, led_since) < reboot.timeout:
+    is_patient = view.now - max(reboot.updated_at, led_since) < reboot.timeout
+    if is_patient or reboot.step is REBALANCING:  # which has a limit for each task
         return step
     if reboot.step is DRAINING and reboot.is_forced:
         return replace(_rebooting(reboot, view), updated_at=view.now)

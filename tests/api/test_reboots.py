@@ -1,4 +1,4 @@
-"""The hub's orders to reboot, at a site with a fake cluster."""
+"""Reboots that a hub or a user orders, at a site with a fake cluster."""
 
 from dataclasses import replace
 
@@ -6,6 +6,7 @@ from swarmlet.cluster.state import Draft
 from swarmlet.manager import reboots
 from tests.api import test_site_settings
 from tests.api.test_site_settings import CLOSED
+from tests.api.test_upgrade import PACKAGE
 
 site = test_site_settings.site
 LATER = 4e9
@@ -44,6 +45,12 @@ async def test_an_order_is_carried_out_once_and_resumed_with_the_nodes_that_are_
 async def test_nodes_that_have_joined_since_do_not_reboot(site):
     await order(site, at=-1.0)
     assert (stored(site).step, stored(site).pending) == (reboots.COMPLETE, ())
+
+
+async def test_no_upgrade_begins_during_a_reboot(site):
+    await site.call("POST", "/swarmlet/reboot", {"All": True, "Force": True})
+    refused = await site.call("POST", "/swarmlet/upgrade?plan=1", {"Packages": [PACKAGE]})
+    assert (refused.status, "a reboot is under way" in refused.json["message"]) == (409, True)
 
 
 async def test_it_waits_for_the_window(site):

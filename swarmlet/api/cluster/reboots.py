@@ -101,11 +101,19 @@ def write_reboot(reboot: Reboot, view: View, hosts: Sequence[Host]) -> dict[str,
     states |= dict.fromkeys(reboot.pending, "pending" if reboot.is_active else "not rebooted")
     if reboot.node and (reboot.is_active or reboot.halted):
         states[reboot.node] = "failed" if reboot.halted else reboot.step
-    names = {host.id: host.name for host in hosts}
+    names, services = {host.id: host.name for host in hosts}, view.state.services
+    uneven = (
+        f"{services[row.id].spec.name} is not rebalanced: {row.error}"
+        for row in view.state.rows(Table.REBALANCE).values()
+        if row.error and row.id in services
+        if reboot.created_at <= row.created_at <= reboot.updated_at
+    )
     return {
         "CreatedAt": timestamp(reboot.created_at),
         "Phase": "halted" if reboot.halted else "rolling" if reboot.is_active else reboot.step,
-        "Message": reboot.halted or (step.reason if isinstance(step, reboots.Wait) else ""),
+        "Message": step.reason
+        if isinstance(step, reboots.Wait)
+        else reboot.halted or next(uneven, ""),
         "Nodes": [
             {"ID": id_, "Name": names[id_], "State": state}
             for id_, state in states.items()

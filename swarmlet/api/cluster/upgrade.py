@@ -22,9 +22,10 @@ from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
 from swarmlet.http.exchange import Answer, ApiError, Response, json_response
 from swarmlet.manager import upgrades
+from swarmlet.manager.errors import Conflicting
 from swarmlet.manager.upgrades import UPGRADE_ID, Host
 from swarmlet.manager.view import View
-from swarmlet.model import Package, Upgrade
+from swarmlet.model import Package, Table, Upgrade
 from swarmlet.upgrade.layout import MONITOR, PACKAGE_BYTES_MAX, TIMEOUT, VERSION_NAME
 
 PATH = "/swarmlet/upgrade"
@@ -98,6 +99,8 @@ async def start(call: Call) -> Answer:
 def started(view: View, asked: Upgrade, hosts: list[Host], levels: range) -> Upgrade:
     """Return the record that begins the upgrade. Raises ControlError."""
     assert view.state.cluster is not None
+    if any(reboot.is_active for reboot in view.state.rows(Table.REBOOT).values()):
+        raise Conflicting("a reboot is under way; see `swarmlet node reboot`")
     before, level = upgrades.stored(view), view.state.cluster.level
     upgrade = upgrades.start(before, asked, hosts, cluster_level=level, levels=levels)
     return replace(upgrade, created_at=view.now, updated_at=view.now)
