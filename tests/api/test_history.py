@@ -166,3 +166,12 @@ async def test_invitations_are_listed_checked_and_revoked(site):
     assert [await check(token) for token in tokens] == [403, 200]
     last = (await entries(site))[0]
     assert (last["Action"], last["Kind"], last["Name"]) == ("remove", "invitation", "admin")
+
+
+async def test_it_tells_who_has_begun_a_reboot(site, api):
+    draft = Draft(api.fake.cluster.state)
+    draft.put(replace(draft.state.cluster, level=SCHEMA))
+    api.fake.cluster.commit(draft)
+    await site.ask(site.anna, "POST", "/swarmlet/reboot", {"All": True, "Force": True})
+    newest = (await entries(site))[0]
+    assert (newest["By"]["Name"], newest["Action"], newest["Kind"]) == ("anna", "create", "reboot")

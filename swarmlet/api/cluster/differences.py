@@ -37,6 +37,7 @@ from swarmlet.model import (
     Network,
     Node,
     Proxy,
+    Reboot,
     ReplicatedVolume,
     Rollout,
     Secret,
@@ -109,6 +110,10 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             return row.id, {"Receiver": _Hidden(row.url), "SilencedUntil": silences}
         case Upgrade():
             return "swarmlet", {"Version": row.release, "Phase": str(row.phase), "Hold": row.hold}
+        case Reboot():
+            hosts = len(row.pending) + len(row.done)
+            settings = {"StartedAt": timestamp(row.created_at), "Step": str(row.step)}
+            return f"of {hosts} host{'s' * (hosts != 1)}", settings
         case FollowedStack() if row.source == SOURCE:  # its credentials are the order's files
             revision, _, serial = parse_order_id(row.settings["ID"])
             return row.id, {"HubRevision": revision, "Variables": _Hidden(serial)}
