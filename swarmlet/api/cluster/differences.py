@@ -112,8 +112,8 @@ def _describe(row: object) -> tuple[str, dict[str, Any]] | None:
             return "swarmlet", {"Version": row.release, "Phase": str(row.phase), "Hold": row.hold}
         case Reboot():
             hosts = len(row.pending) + len(row.done)
-            settings = {"StartedAt": timestamp(row.created_at), "Step": str(row.step)}
-            return f"of {hosts} host{'s' * (hosts != 1)}", settings
+            name = f"of {hosts} host{'s' * (hosts != 1)}"
+            return name, {"StartedAt": timestamp(row.created_at), "Step": str(row.step)}
         case FollowedStack() if row.source == SOURCE:  # its credentials are the order's files
             revision, _, serial = parse_order_id(row.settings["ID"])
             return row.id, {"HubRevision": revision, "Variables": _Hidden(serial)}
