@@ -379,7 +379,10 @@ class Writer:
         if is_outdated or (self._record.formatted and not welcome.is_complete):
             remote.is_given_up = True  # it lacks acknowledged writes, and must not be promoted
         is_intact = welcome.is_complete and self._marks_suffice(node, welcome)
-        if is_outdated or not is_intact:
+        # An image from an earlier epoch may have writes that this writer has never had.
+        theirs, ours = welcome.history, copy.header.history
+        is_of_earlier_epoch = theirs is not None and theirs.latest[0] < ours.latest[0]
+        if is_outdated or is_of_earlier_epoch or not is_intact:
             copy.store(up_to_date=tuple(one for one in copy.header.up_to_date if one != node))
         comparison = Comparison(deque(regions), budget=self._budget(is_scrub=False))
         has_earlier_writes = is_intact and self._has_earlier_writes(node, welcome)

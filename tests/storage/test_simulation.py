@@ -40,6 +40,13 @@ def test_no_flushed_write_is_lost_and_all_copies_become_equal() -> None:
 # Orders of events that random runs meet only rarely.
 
 
+def test_no_block_is_repaired_from_an_image_of_the_earlier_writer() -> None:
+    """The image has an unflushed write that the present writer has never had, in a rotten block."""
+    world = simulate(4057008914)
+    assert world.faults["old replica"]
+    assert world.faults["rot"]
+
+
 def test_an_old_writer_cannot_overwrite_a_successor_that_forgot_its_promotion() -> None:
     world = World(0, 2)
     old, new = world.format()
